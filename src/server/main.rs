@@ -106,7 +106,7 @@ fn start(cli: &Cli) -> Result<u8, Box<dyn std::error::Error>> {
     let log = LogOutput::start(std::io::stdout())?;
     let tap = LogTap::default();
     install_subscriber(&loaded.config, levels, &log, &tap);
-    panics::end_the_process(Arc::clone(&log), http::THREAD);
+    panics::abort_on_panic(Arc::clone(&log), http::THREAD);
     tracing::info!("Reading configuration from: {}", path.display());
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");

@@ -159,7 +159,7 @@ struct RingState {
     rings: Vec<i32>,
     timers: Vec<Timer>,
     /// Made-up completions, each with its ring.
-    made_up: VecDeque<(i32, Cqe)>,
+    synthetic: VecDeque<(i32, Cqe)>,
     /// The made-up completion that glommio is reading.
     shown: Cqe,
     /// The ring that the shard sleeps on, as of this round through the rings.
@@ -193,7 +193,7 @@ thread_local! {
         RefCell::new(RingState {
             rings: Vec::new(),
             timers: Vec::new(),
-            made_up: VecDeque::new(),
+            synthetic: VecDeque::new(),
             shown: Cqe { user_data: 0, res: 0, flags: 0 },
             main: std::ptr::null_mut(),
             delayed: 0,
@@ -233,12 +233,12 @@ impl RingState {
     }
 
     fn complete(&mut self, ring: i32, user_data: u64, res: i32) {
-        self.made_up.push_back((ring, Cqe { user_data, res, flags: 0 }));
+        self.synthetic.push_back((ring, Cqe { user_data, res, flags: 0 }));
     }
 
     /// Keeps back a request that the kernel need not get. Returns how many completions glommio may expect for it, or
     /// `None` if the kernel must get it.
-    fn keep(&mut self, ring: i32, request: &mut Sqe) -> Option<c_int> {
+    fn intercept(&mut self, ring: i32, request: &mut Sqe) -> Option<c_int> {
         match request.opcode {
             OP_TIMEOUT => {
                 // SAFETY: glommio keeps the time alive until the timer's completion.
@@ -308,7 +308,7 @@ unsafe extern "C" fn __wrap_io_uring_queue_init_params(entries: c_uint, ring: *m
         let Params { flags, features, .. } = *params;
         let is_as_declared = made >= 0 && ((*ring).flags, (*ring).features) == (flags, features);
         if is_as_declared && flags & IORING_SETUP_IOPOLL == 0 && features & FEATURE_EXT_ARG != 0 {
-            RING_STATE.with_borrow_mut(|kept| kept.rings.push((*ring).fd));
+            RING_STATE.with_borrow_mut(|state| state.rings.push((*ring).fd));
         }
         made
     }
@@ -322,17 +322,17 @@ unsafe extern "C" fn __wrap_io_uring_queue_exit(ring: *mut Ring) {
     unsafe {
         let fd = (*ring).fd;
         // The thread may be ending, and its state already gone.
-        let _gone = RING_STATE.try_with(|kept| {
-            let mut kept = kept.borrow_mut();
-            kept.rings.retain(|one| *one != fd);
-            kept.timers.retain(|one| one.ring != fd);
-            kept.made_up.retain(|one| one.0 != fd);
-            kept.linked = false;
-            kept.links = false;
-            kept.link = None;
-            kept.guarded = false;
-            kept.main = std::ptr::null_mut();
-            kept.delayed = 0;
+        let _gone = RING_STATE.try_with(|state| {
+            let mut state = state.borrow_mut();
+            state.rings.retain(|one| *one != fd);
+            state.timers.retain(|one| one.ring != fd);
+            state.synthetic.retain(|one| one.0 != fd);
+            state.linked = false;
+            state.links = false;
+            state.link = None;
+            state.guarded = false;
+            state.main = std::ptr::null_mut();
+            state.delayed = 0;
         });
         queue_exit(ring);
     }
@@ -345,12 +345,12 @@ unsafe extern "C" fn __wrap_io_uring_submit(ring: *mut Ring) -> c_int {
     // SAFETY: the caller's ring. liburing has not yet shown the requests between head and tail to the kernel. It
     // writes to the ring through the pointer, so no reference to the ring may live across its calls.
     unsafe {
-        if !RING_STATE.with_borrow(|kept| kept.rings.contains(&(*ring).fd)) {
+        if !RING_STATE.with_borrow(|state| state.rings.contains(&(*ring).fd)) {
             return submit(ring);
         }
-        RING_STATE.with_borrow_mut(|kept| {
-            let is_main = std::ptr::eq(kept.main, ring);
-            let delayed = if is_main { kept.delayed } else { 0 };
+        RING_STATE.with_borrow_mut(|state| {
+            let is_main = std::ptr::eq(state.main, ring);
+            let delayed = if is_main { state.delayed } else { 0 };
             let mask = *(*ring).sq_mask;
             let mut expected = 0;
             let mut at = (*ring).sqe_head.wrapping_add(delayed);
@@ -360,9 +360,9 @@ unsafe extern "C" fn __wrap_io_uring_submit(ring: *mut Ring) -> c_int {
                 // Each round, the main ring gets a timer that starts another request after many completions.
                 let linked_to_next = request.opcode == OP_TIMEOUT && request.flags & SQE_LINK != 0;
                 if linked_to_next {
-                    kept.main = ring;
+                    state.main = ring;
                 }
-                if let Some(completions) = kept.keep((*ring).fd, &mut request) {
+                if let Some(completions) = state.intercept((*ring).fd, &mut request) {
                     expected += completions;
                     at = at.wrapping_add(linked_to_next as u32); // the request that the timer would have started
                 } else {
@@ -372,14 +372,14 @@ unsafe extern "C" fn __wrap_io_uring_submit(ring: *mut Ring) -> c_int {
                 at = at.wrapping_add(1);
             }
             (*ring).sqe_tail = to;
-            if std::mem::take(&mut kept.runs_tasks) {
-                kept.submit_delayed();
+            if std::mem::take(&mut state.runs_tasks) {
+                state.submit_delayed();
             }
             let queued = to.wrapping_sub((*ring).sqe_head);
             if *(*ring).sq_pointers[0] == *(*ring).sq_pointers[1] {
                 // No request is left from the last time.
-                if is_main && (kept.links || UNINTERRUPTED.load(Ordering::Relaxed)) {
-                    kept.delayed = queued;
+                if is_main && (state.links || UNINTERRUPTED.load(Ordering::Relaxed)) {
+                    state.delayed = queued;
                     return (queued - delayed) as c_int + expected;
                 }
                 if queued == 0 {
@@ -391,7 +391,7 @@ unsafe extern "C" fn __wrap_io_uring_submit(ring: *mut Ring) -> c_int {
                 return submitted;
             }
             if is_main {
-                kept.submitted();
+                state.submitted();
             }
             (submitted - delayed as c_int).max(0) + expected
         })
@@ -411,19 +411,20 @@ unsafe extern "C" fn __wrap_io_uring_wait_cqes(
 ) -> c_int {
     // SAFETY: the caller's ring; the argument and the time outlive the call.
     unsafe {
-        if !RING_STATE.with_borrow(|kept| kept.rings.contains(&(*ring).fd)) {
+        if !RING_STATE.with_borrow(|state| state.rings.contains(&(*ring).fd)) {
             if wanted > 0 && !file::is_writing() && submit(ring) >= 0 {
                 // After an error, the next call waits instead.
                 poll_ring((*ring).fd, None);
             }
             return wait(ring, cqe, wanted, time, mask);
         }
-        let (left, stays_awake) = RING_STATE.with_borrow_mut(|kept| {
-            *cqe = &raw mut kept.shown;
-            (kept.timers.iter().filter_map(|timer| timer.after).min(), std::mem::take(&mut kept.stays_awake))
+        let (left, stays_awake) = RING_STATE.with_borrow_mut(|state| {
+            *cqe = &raw mut state.shown;
+            (state.timers.iter().filter_map(|timer| timer.after).min(), std::mem::take(&mut state.stays_awake))
         });
         #[cfg(test)]
-        RING_STATE.with_borrow_mut(|kept| kept.shortest_timeout = kept.shortest_timeout.into_iter().chain(left).min());
+        RING_STATE
+            .with_borrow_mut(|state| state.shortest_timeout = state.shortest_timeout.into_iter().chain(left).min());
         let wanted = if stays_awake { 0 } else { wanted };
         let requests = flush_sq(ring);
         let time =
@@ -476,7 +477,8 @@ fn poll_ring(fd: c_int, timeout: Option<Duration>) -> c_int {
 unsafe extern "C" fn __wrap_rust_io_uring_sq_ready(ring: *mut Ring) -> c_uint {
     // SAFETY: the caller's ring.
     unsafe {
-        unsubmitted(ring) - RING_STATE.with_borrow(|kept| if std::ptr::eq(kept.main, ring) { kept.delayed } else { 0 })
+        unsubmitted(ring)
+            - RING_STATE.with_borrow(|state| if std::ptr::eq(state.main, ring) { state.delayed } else { 0 })
     }
 }
 
@@ -487,12 +489,12 @@ unsafe extern "C" fn __wrap_rust_io_uring_peek_cqe(ring: *mut Ring, cqe: *mut *m
     // SAFETY: the caller's ring and pointer. The shown completion stays in place until the next call, and glommio
     // copies it at once.
     unsafe {
-        RING_STATE.with_borrow_mut(|kept| {
+        RING_STATE.with_borrow_mut(|state| {
             let fd = (*ring).fd;
             loop {
-                if let Some(at) = kept.made_up.iter().position(|one| one.0 == fd) {
-                    kept.shown = kept.made_up.remove(at).expect("it was found").1;
-                    *cqe = &raw mut kept.shown;
+                if let Some(at) = state.synthetic.iter().position(|one| one.0 == fd) {
+                    state.shown = state.synthetic.remove(at).expect("it was found").1;
+                    *cqe = &raw mut state.shown;
                     return 0;
                 }
                 let found = peek(ring, cqe);
@@ -502,14 +504,14 @@ unsafe extern "C" fn __wrap_rust_io_uring_peek_cqe(ring: *mut Ring, cqe: *mut *m
                 let Cqe { user_data, res, .. } = **cqe;
                 match user_data {
                     LINK => {
-                        kept.linked = false;
-                        if let Some(user_data) = kept.link.take() {
-                            kept.complete(fd, user_data, res);
+                        state.linked = false;
+                        if let Some(user_data) = state.link.take() {
+                            state.complete(fd, user_data, res);
                         }
                     }
                     GUARD => {
-                        kept.guarded = false;
-                        kept.stays_awake = true;
+                        state.guarded = false;
+                        state.stays_awake = true;
                     }
                     _ => return found,
                 }
@@ -524,8 +526,8 @@ unsafe extern "C" fn __wrap_rust_io_uring_peek_cqe(ring: *mut Ring, cqe: *mut *m
 // SAFETY: as glommio's function of that name.
 unsafe extern "C" fn __wrap_rust_io_uring_cqe_seen(ring: *mut Ring, cqe: *mut Cqe) {
     // SAFETY: only the address is taken.
-    let made_up = RING_STATE.with(|kept| std::ptr::eq(cqe, unsafe { &raw const (*kept.as_ptr()).shown }));
-    if !made_up {
+    let synthetic = RING_STATE.with(|state| std::ptr::eq(cqe, unsafe { &raw const (*state.as_ptr()).shown }));
+    if !synthetic {
         // SAFETY: the caller's ring, and a completion in it.
         unsafe { seen(ring, cqe) }
     }
@@ -538,7 +540,7 @@ unsafe extern "C" fn __wrap_rust_io_uring_cq_ready(ring: *mut Ring) -> c_uint {
     // SAFETY: the caller's ring.
     unsafe {
         ready(ring)
-            + RING_STATE.with_borrow(|kept| kept.made_up.iter().filter(|one| one.0 == (*ring).fd).count() as c_uint)
+            + RING_STATE.with_borrow(|state| state.synthetic.iter().filter(|one| one.0 == (*ring).fd).count() as c_uint)
     }
 }
 
@@ -579,9 +581,9 @@ mod tests {
             let start = Instant::now();
             executor.run(async { glommio::timer::sleep(TIME).await });
             assert!(start.elapsed() >= TIME);
-            RING_STATE.with_borrow(|kept| kept.shortest_timeout).filter(|timeout| *timeout <= TIME)
+            RING_STATE.with_borrow(|state| state.shortest_timeout).filter(|timeout| *timeout <= TIME)
         });
-        assert!(RING_STATE.with_borrow(|kept| kept.rings.len()) >= 2, "glommio makes its rings in another way");
+        assert!(RING_STATE.with_borrow(|state| state.rings.len()) >= 2, "glommio makes its rings in another way");
     }
 
     #[test]
@@ -591,11 +593,11 @@ mod tests {
         let calls = executor().run(async {
             let ring = glommio::nop::NopSubmitter::new();
             ring.run_nop().await.unwrap();
-            let before = RING_STATE.with_borrow(|kept| kept.calls);
+            let before = RING_STATE.with_borrow(|state| state.calls);
             for _ in 0..REQUESTS {
                 ring.run_nop().await.unwrap();
             }
-            RING_STATE.with_borrow(|kept| kept.calls) - before
+            RING_STATE.with_borrow(|state| state.calls) - before
         });
         assert!((REQUESTS..REQUESTS + REQUESTS / 4).contains(&calls), "{calls} calls for {REQUESTS} requests");
     }

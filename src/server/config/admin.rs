@@ -25,7 +25,7 @@ pub struct AdminServer {
     /// `admin.idleTimeout`: a connection without requests is closed after this time.
     pub idle_timeout: Duration,
     /// The configuration sets one of these keys, so the AdminServer does not only run by default.
-    pub asked_for: bool,
+    pub is_configured: bool,
     /// `admin.enableServer` is not set. Apache 3.10 then has no AdminServer.
     pub enabled_by_default: bool,
     /// `None`: the port serves plain HTTP only.
@@ -123,7 +123,7 @@ pub(super) fn read(settings: &mut Settings, in_ensemble: bool) -> Result<Option<
         addr,
         command_url: settings.text("admin.commandURL").to_string(),
         idle_timeout: millis(settings, "admin.idleTimeout"),
-        asked_for: keys.into_iter().any(|key| settings.get(key).is_some()),
+        is_configured: keys.into_iter().any(|key| settings.get(key).is_some()),
         enabled_by_default: settings.get("admin.enableServer").is_none(),
         tls,
         // Apache takes the same number for microseconds here, and scripts that take a snapshot each minute rely on it.
@@ -155,14 +155,14 @@ fn console(settings: &Settings) -> Result<Console, ConfigError> {
 
 /// `None` if a store is not configured. With `admin.forceHttps` there is no AdminServer then, as with Apache.
 fn read_tls(settings: &mut Settings) -> Result<Option<AdminTls>, ConfigError> {
-    let asked_by = if settings.is_on(FORCED) { FORCED } else { UNIFIED };
+    let enabled_by = if settings.is_on(FORCED) { FORCED } else { UNIFIED };
     let [key_store, trust_store] = STORES.map(|key| tls::store(settings, key));
     let missing = [&key_store, &trust_store].into_iter().zip(STORES).find(|(store, _)| store.is_none());
     if let Some((_, key)) = missing {
         let misleads = settings.is_on(FORCED);
         let what = if misleads { "there is no AdminServer" } else { "the AdminServer accepts only plain HTTP" };
-        let what = format!("{what}: {asked_by} is true, and {key}.location is not set");
-        settings.warnings.push(Warning { misleads, ..Warning::new(settings.place(asked_by), what) });
+        let what = format!("{what}: {enabled_by} is true, and {key}.location is not set");
+        settings.warnings.push(Warning { misleads, ..Warning::new(settings.place(enabled_by), what) });
         return Ok(None);
     }
     if settings.is_on(NEEDS_CERTIFICATE) && !settings.is_on(FORCED) {
@@ -179,7 +179,7 @@ fn read_tls(settings: &mut Settings) -> Result<Option<AdminTls>, ConfigError> {
     };
     let source = stores.check_trust_store().and_then(|()| Source::new(stores));
     Ok(Some(AdminTls {
-        source: Arc::new(source.map_err(|problem| tls::told(settings, problem))?),
+        source: Arc::new(source.map_err(|problem| tls::config_error(settings, problem))?),
         accepts_plain: !settings.is_on(FORCED),
     }))
 }

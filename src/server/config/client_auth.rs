@@ -321,11 +321,11 @@ mod tests {
         let of_file = load(JAAS, "java.security.auth.login.config=@/jaas.conf\nsuperUser=admin\nsuperUser.2=root", "");
         let of_option =
             load(JAAS, "", "-Djava.security.auth.login.config==file:@/jaas.conf -Dzookeeper.superUser=admin");
-        for (said, config) in [of_file, of_option] {
-            let config = config.expect(&said);
+        for (output, config) in [of_file, of_option] {
+            let config = config.expect(&output);
             let sasl = config.client_auth.sasl.expect("a login");
             assert!(config.sasl_scheme, "a login makes the scheme known");
-            assert_eq!((said.as_str(), sasl.users.as_ref().expect("users").0["bob"].as_str()), ("", "b"));
+            assert_eq!((output.as_str(), sasl.users.as_ref().expect("users").0["bob"].as_str()), ("", "b"));
             assert!(sasl.super_users.contains(&"admin".to_string()));
         }
         let (_, config) = load(
@@ -344,8 +344,8 @@ mod tests {
         let jaas = "Server { com.sun.security.auth.module.Krb5LoginModule required keyTab=\"/dev/null\"; };";
         let identity = |lines: &str, options: &str| {
             let text = format!("java.security.auth.login.config=@/jaas.conf\njava.security.krb5.conf=@/none\n{lines}");
-            let (said, config) = load(jaas, &text, options);
-            config.map_or(said, |config| config.client_auth.sasl.unwrap().names.identity("nn/h@EXAMPLE.COM").unwrap())
+            let (output, config) = load(jaas, &text, options);
+            config.map_or(output, |config| config.client_auth.sasl.unwrap().names.identity("nn/h@EXAMPLE.COM").unwrap())
         };
         let short = "kerberos.removeRealmFromPrincipal=true";
         let realm = "-Djava.security.krb5.realm=EXAMPLE.COM";
@@ -370,10 +370,10 @@ mod tests {
         let line = "java.security.auth.login.config=@/jaas.conf";
         let syntax = "error: @/jaas.conf:1: the name of a section is expected, not #";
         check("# Server", line, syntax);
-        let (said, _) = load("", "java.security.auth.login.config=@/none", "");
+        let (output, _) = load("", "java.security.auth.login.config=@/none", "");
         let missing = "error: @/zoo.cfg:3: java.security.auth.login.config = @/none: \
                        No JAAS configuration section named 'Server' was found in '@/none'.; allowed: a file that this server can read";
-        assert!(said.starts_with(missing), "{said}");
+        assert!(output.starts_with(missing), "{output}");
         check(
             "Server { com.sun.security.auth.module.Krb5LoginModule required keyTab=\"FILE:/none\"; };",
             line,
@@ -405,10 +405,10 @@ mod tests {
     fn passwords_are_used_if_an_optional_kerberos_module_has_no_keys() {
         let uses_passwords = |kerberos: &str| {
             let jaas = JAAS.replace("; };", &format!("; com.sun.security.auth.module.Krb5LoginModule {kerberos}; }};"));
-            let (said, config) =
+            let (output, config) =
                 load(&jaas, "java.security.auth.login.config=@/jaas.conf", "-Djava.security.krb5.conf=@/krb5.conf");
             let uses = config.map(|config| config.client_auth.sasl.unwrap().users.is_some());
-            assert_eq!(said.contains("its optional Kerberos module has no readable keytab"), uses == Some(true));
+            assert_eq!(output.contains("its optional Kerberos module has no readable keytab"), uses == Some(true));
             uses
         };
         assert_eq!(uses_passwords("optional useTicketCache=true"), Some(true));
@@ -422,10 +422,10 @@ mod tests {
         let jaas = "Server { com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab=\"${file}\"
             principal=\"zk/host@R\"; };";
         let options = "-Djava.security.auth.login.config=@/jaas.conf -Dfile=@/krb5.conf";
-        let (said, config) = load(jaas, "", options);
-        let config = config.expect(&said);
+        let (output, config) = load(jaas, "", options);
+        let config = config.expect(&output);
         let Keytab { file, service, .. } = config.keytab.expect("a file");
-        assert!(said.is_empty() && file.ends_with("krb5.conf") && service == "zk", "{said}");
+        assert!(output.is_empty() && file.ends_with("krb5.conf") && service == "zk", "{output}");
         assert!(config.client_auth.sasl.expect("a login").users.is_none());
     }
 
@@ -439,8 +439,8 @@ mod tests {
             &format!("{line}\n{PROVIDER}"),
             "@/zoo.cfg:3: clients cannot log in by SASL: @/jaas.conf has no section Server",
         );
-        let (said, config) = load(JAAS, &format!("{line}\nsasl.serverconfig=Zk"), "");
-        assert_eq!(said, "@/zoo.cfg:3: clients cannot log in by SASL: @/jaas.conf has no section Zk");
+        let (output, config) = load(JAAS, &format!("{line}\nsasl.serverconfig=Zk"), "");
+        assert_eq!(output, "@/zoo.cfg:3: clients cannot log in by SASL: @/jaas.conf has no section Zk");
         assert!(config.unwrap().client_auth.sasl.is_none());
         check("", PROVIDER, "@/zoo.cfg: clients cannot log in by SASL: java.security.auth.login.config is not set");
     }

@@ -85,9 +85,9 @@ pub(super) fn read(
     };
     let wildcard = address.host.is_wildcard();
     let ip = if wildcard { None } else { Some(look_up(address.host.as_str(), place, key)?) };
-    let told = ClientAddr { ip, port: address.port };
+    let of_line = ClientAddr { ip, port: address.port };
     // For Apache, an address for every interface equals any other address with the same port.
-    if let Some(own) = own.filter(|own| own.port != told.port || own.ip.is_some_and(|ip| Some(ip) != told.ip)) {
+    if let Some(own) = own.filter(|own| own.port != of_line.port || own.ip.is_some_and(|ip| Some(ip) != of_line.ip)) {
         let host = host.as_deref().unwrap_or("0.0.0.0");
         let port = own.port;
         let word = kind.word();
@@ -109,12 +109,12 @@ pub(super) fn read(
         return Ok(Some(own));
     }
     if own.is_none() {
-        settings.derive(port_key, &told.port.to_string(), place);
+        settings.derive(port_key, &of_line.port.to_string(), place);
     }
     if own.is_none_or(|own| own.ip.is_none()) && !wildcard {
         settings.derive(address_key, address.host.as_str(), place);
     }
-    Ok(Some(told))
+    Ok(Some(of_line))
 }
 
 /// The address that the keys of a port give.

@@ -301,8 +301,8 @@ fn share(machine: &Cores, overrides: &Overrides) -> Vec<CoreId> {
     ranked.sort_by_key(|(rank, _)| *rank);
     let mut cores: Vec<CoreId> = ranked.into_iter().map(|(_, core)| core).collect();
     let usable = Some(machine.node_size(first)).filter(|size| *size >= NODE_CORES_MIN).unwrap_or(cores.len());
-    let asked = cores.iter().filter(|core| named(core)).count().max(overrides.client_shards.unwrap_or(0) as usize);
-    cores.truncate(usable.min(*quota).max(asked));
+    let requested = cores.iter().filter(|core| named(core)).count().max(overrides.client_shards.unwrap_or(0) as usize);
+    cores.truncate(usable.min(*quota).max(requested));
     cores
 }
 

@@ -47,15 +47,16 @@ const DETECTION_TIMEOUT_KEY: &str = "ssl.quorum.handshakeDetectionTimeoutMillis"
 pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigError> {
     let connects = settings.is_on(SECURED);
     let unified = settings.is_on(UNIFIED);
-    let asked_by = match (connects, unified) {
+    let enabled_by = match (connects, unified) {
         (true, _) => SECURED,
         (false, true) => UNIFIED,
         (false, false) => return Ok(None),
     };
     let store = |key: &'static str| {
-        let asked = settings.get(asked_by).expect("it is off by default");
+        let setting = settings.get(enabled_by).expect("it is off by default");
         tls::store(settings, key).ok_or_else(|| {
-            asked.invalid(format!("{key}.location is not set"), format!("{key}.location=<file>, or {asked_by}=false"))
+            setting
+                .invalid(format!("{key}.location is not set"), format!("{key}.location=<file>, or {enabled_by}=false"))
         })
     };
     let key_store = store("ssl.quorum.keyStore")?;
@@ -72,12 +73,12 @@ pub(super) fn read(settings: &mut Settings) -> Result<Option<QuorumTls>, ConfigE
         context::Settings { key_store: Some(key_store), trust_store: Some(of_incoming), client_auth, versions, suites };
     let connecting =
         context::Settings { key_store: Some(for_outgoing), trust_store: Some(trust_store), ..accepting.clone() };
-    let source = PeerSource::new(accepting, connecting).map_err(|problem| tls::told(settings, problem))?;
+    let source = PeerSource::new(accepting, connecting).map_err(|problem| tls::config_error(settings, problem))?;
     let keys = ["ssl.quorum.crl", "ssl.quorum.ocsp", "ringkeeper.ssl.quorum.crlLocation"];
     let revocation = tls::revocation(settings, keys, client_auth)?;
     for (role, trust_key) in [(Role::Server, outgoing_key), (Role::Client, incoming_key)] {
         let Some(trust) = source.trust(role) else { continue };
-        tls::remark_on(settings, trust_key, &trust);
+        tls::warn_of_trust_store(settings, trust_key, &trust);
         let identity = source.identity(role);
         if let Some(why) = tls::own_certificate_error(&identity, &trust, revocation.as_deref(), role) {
             let what = format!("ringkeeper servers will refuse the certificate in {}: {why}", identity.file.display());

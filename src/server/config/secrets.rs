@@ -181,15 +181,15 @@ mod tests {
         ];
         for line in lines {
             let text = format!("dataDir=/d\nclientPort=1\n{line}\n");
-            let said = match Config::parse(text.as_bytes(), Path::new("zoo.cfg")) {
+            let output = match Config::parse(text.as_bytes(), Path::new("zoo.cfg")) {
                 Ok(loaded) => {
                     let warnings: Vec<String> = loaded.warnings.iter().map(ToString::to_string).collect();
                     format!("{warnings:?} {:?}", loaded.config.effective())
                 }
                 Err(error) => error.to_string(),
             };
-            let said = said + &without_secrets(text.as_bytes());
-            assert!(!said.contains("hunter2"), "{line}: {said}");
+            let output = output + &without_secrets(text.as_bytes());
+            assert!(!output.contains("hunter2"), "{line}: {output}");
         }
     }
 

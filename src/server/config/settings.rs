@@ -110,8 +110,9 @@ impl Settings {
             settings.warn_of_unknown(&name, place);
         }
         // The warning about a refused value already mentions the text after the `#`.
-        let told: Vec<KeyLocation> = settings.warnings.iter().filter(|w| w.misleads).map(|w| w.place.clone()).collect();
-        let odd = oddities(&properties, place).filter(|odd| odd.misleads || !told.contains(&odd.place));
+        let warned: Vec<KeyLocation> =
+            settings.warnings.iter().filter(|w| w.misleads).map(|w| w.place.clone()).collect();
+        let odd = oddities(&properties, place).filter(|odd| odd.misleads || !warned.contains(&odd.place));
         settings.warnings.extend(odd);
         Ok(settings)
     }

@@ -68,10 +68,10 @@ pub(super) fn resolve(
 }
 
 fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool) -> Result<ClientTls, ConfigError> {
-    let asked_by = if addr.is_some() { PORT } else { UNIFICATION };
-    let asked_at = settings.place(asked_by);
+    let enabled_by = if addr.is_some() { PORT } else { UNIFICATION };
+    let enabled_at = settings.place(enabled_by);
     let missing = |what: &str, allowed: &str| ConfigError::Missing {
-        place: asked_at.clone(),
+        place: enabled_at.clone(),
         what: what.to_string(),
         allowed: allowed.to_string(),
     };
@@ -82,7 +82,7 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
     };
     let key_store = store(settings, "ssl.keyStore").ok_or_else(|| {
         missing(
-            &format!("{asked_by} is set but ssl.keyStore.location is not set"),
+            &format!("{enabled_by} is set but ssl.keyStore.location is not set"),
             "ssl.keyStore.location=<file with key and certificate>",
         )
     })?;
@@ -110,10 +110,10 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
         versions,
         suites,
     };
-    let source = Source::new(tls).map_err(|problem| told(settings, problem))?;
+    let source = Source::new(tls).map_err(|problem| config_error(settings, problem))?;
     let revocation = revocation(settings, ["ssl.crl", "ssl.ocsp", "ringkeeper.ssl.crlLocation"], client_auth)?;
     if let Some((key, trust)) = trust_key.zip(source.trust()) {
-        remark_on(settings, key, &trust);
+        warn_of_trust_store(settings, key, &trust);
         // The certificates of clients are not known here, but often come from the same CA as that of the server.
         let identity = source.identity();
         if let Some(why) = own_certificate_error(&identity, &trust, revocation.as_deref(), Role::Server) {
@@ -185,13 +185,13 @@ pub(super) fn revocation(
         uses_crl: settings.is_on(uses_crl),
         uses_ocsp: settings.is_on(uses_ocsp),
     };
-    let asked = [(uses_crl, wanted.uses_crl), (uses_ocsp, wanted.uses_ocsp), (location, wanted.lists.is_some())];
-    let Some((asked_by, _)) = asked.into_iter().find(|(_, is_on)| *is_on) else { return Ok(None) };
+    let switches = [(uses_crl, wanted.uses_crl), (uses_ocsp, wanted.uses_ocsp), (location, wanted.lists.is_some())];
+    let Some((enabled_by, _)) = switches.into_iter().find(|(_, is_on)| *is_on) else { return Ok(None) };
     if client_auth == ClientAuth::None {
-        let what = format!("{asked_by} has no effect on clients, because they are not asked for certificates");
-        settings.mislead(settings.place(asked_by), what);
+        let what = format!("{enabled_by} has no effect on clients, because they are not asked for certificates");
+        settings.mislead(settings.place(enabled_by), what);
     }
-    let revocation = Revocation::new(wanted).map_err(|problem| told(settings, problem))?;
+    let revocation = Revocation::new(wanted).map_err(|problem| config_error(settings, problem))?;
     for warning in revocation.warnings() {
         settings.mislead(settings.place(location), format!("{location}: {warning}"));
     }
@@ -200,7 +200,7 @@ pub(super) fn revocation(
 
 /// Warns of the certificates in the truststore with the prefix `key` that have expired, or that Java treats
 /// differently.
-pub(super) fn remark_on(settings: &mut Settings, key: &str, trust: &Trust) {
+pub(super) fn warn_of_trust_store(settings: &mut Settings, key: &str, trust: &Trust) {
     for remark in trust.warnings(UnixTime::now()) {
         settings.warn(place_of(settings, key), format!("{key}.location: {remark}"));
     }
@@ -260,7 +260,7 @@ pub(super) fn invalid(settings: &Settings, key: &str, what: &str, allowed: &str)
     settings.get(key).expect("a default is valid").invalid(what, allowed)
 }
 
-pub(super) fn told(settings: &Settings, problem: Problem) -> ConfigError {
+pub(super) fn config_error(settings: &Settings, problem: Problem) -> ConfigError {
     let Problem { key, path, what, remedy } = problem;
     let place =
         settings.get(&key).map_or_else(|| KeyLocation::File(settings.path.clone()), |setting| setting.place.clone());

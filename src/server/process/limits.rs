@@ -34,7 +34,7 @@ pub struct Limits {
     open_files: (u64, u64),
     open: Mutex<(u32, HashMap<IpAddr, u32>)>,
     /// When a refused connection was logged, and how many were refused since.
-    told: Mutex<(Option<Instant>, u64)>,
+    last_refusal: Mutex<(Option<Instant>, u64)>,
     rejected: AtomicU64,
     /// Handshakes of TLS in progress.
     handshakes: AtomicU32,
@@ -66,7 +66,7 @@ impl Limits {
             total_max: config.max_cnxns,
             open_files: (open_files_max, OPEN_FILES_RESERVED.min(open_files_max / 2)),
             open: Mutex::default(),
-            told: Mutex::default(),
+            last_refusal: Mutex::default(),
             rejected: AtomicU64::default(),
             handshakes: AtomicU32::default(),
             handshakes_exceeded: AtomicU64::default(),
@@ -91,8 +91,8 @@ impl Limits {
 
     /// Logs a refused connection. After that, only counts further ones for `REFUSAL_INTERVAL`.
     pub fn log_refusal(&self, refusal: &str) {
-        let mut told = self.told.lock();
-        let (at, silent) = &mut *told;
+        let mut last_refusal = self.last_refusal.lock();
+        let (at, silent) = &mut *last_refusal;
         if at.is_some_and(|at: Instant| at.elapsed() < REFUSAL_INTERVAL) {
             *silent += 1;
             return;

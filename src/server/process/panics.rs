@@ -13,18 +13,18 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// After this call, a panic on any thread is logged and ends the process by SIGABRT. Only on the threads with the name
 /// `http`, it ends just one connection.
-pub fn end_the_process(log: Arc<LogOutput>, http: &'static str) {
-    let tell = std::panic::take_hook();
+pub fn abort_on_panic(log: Arc<LogOutput>, http: &'static str) {
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         if thread::current().name() == Some(http) {
-            return tell(panic);
+            return default_hook(panic);
         }
         // Without a thread for it, the last words have no time limit.
         let _ = thread::Builder::new().spawn(|| {
             thread::sleep(EXIT_TIMEOUT);
             std::process::abort();
         });
-        tell(panic);
+        default_hook(panic);
         tracing::error!("{panic}. This is a bug in the server, which exits now. Acknowledged writes are durable");
         log.flush();
         std::process::abort();
@@ -51,7 +51,7 @@ mod tests {
     #[test]
     fn a_panic_ends_the_process_but_where_http_is_answered() {
         if let Ok(name) = std::env::var(ROLE) {
-            end_the_process(Arc::default(), HTTP);
+            abort_on_panic(Arc::default(), HTTP);
             return panic_on_a_thread(&name);
         }
         let this_test = thread::current().name().expect("tests have names").to_owned();
@@ -61,15 +61,15 @@ mod tests {
             let run = Command::new(program).args(["--exact", &this_test, "--nocapture"]).env(ROLE, name).output();
             let run = run.expect("it can be run");
             assert_eq!(run.status.signal(), signal, "{name}");
-            let told = String::from_utf8_lossy(&run.stderr);
-            assert!(told.contains(name) && told.contains("on purpose"), "{told}");
+            let stderr = String::from_utf8_lossy(&run.stderr);
+            assert!(stderr.contains(name) && stderr.contains("on purpose"), "{stderr}");
         }
     }
 
     #[test]
     fn a_panic_ends_the_process_even_if_standard_error_is_not_read() {
         if std::env::var(ROLE).is_ok() {
-            end_the_process(Arc::default(), HTTP);
+            abort_on_panic(Arc::default(), HTTP);
             return panic_on_a_thread("broadcast-0");
         }
         let this_test = thread::current().name().expect("tests have names").to_owned();

@@ -45,7 +45,7 @@ static USUAL: OnceLock<extent_hooks_t> = OnceLock::new();
 
 /// Starts the helper. It inherits this thread's cores, so a shard must not call this.
 pub fn start_helper() -> io::Result<()> {
-    let helper = thread::Builder::new().name("memory".to_owned()).spawn(help)?;
+    let helper = thread::Builder::new().name("memory".to_owned()).spawn(run_helper)?;
     drop(HELPER.set(helper.thread().clone()));
     Ok(())
 }
@@ -127,7 +127,7 @@ unsafe extern "C" fn split(
 }
 
 /// The helper thread.
-fn help() {
+fn run_helper() {
     let mut since = Instant::now();
     let mut ready = 0..0;
     loop {

@@ -34,7 +34,7 @@ pub struct AdaptiveAffinity {
 }
 
 impl AdaptiveAffinity {
-    /// For this thread, which runs on `home`. Errors: the kernel does not tell how busy a thread is.
+    /// For this thread, which runs on `home`. Errors: the kernel does not report how busy a thread is.
     pub fn new(home: usize, cores: Vec<usize>) -> io::Result<AdaptiveAffinity> {
         let account = File::open(SCHEDSTAT)?;
         let load = Load { since: super::now(), busy: busy_time(&account)?, calm_at: None };
@@ -92,7 +92,7 @@ pub fn allow(cores: &[usize]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Whether this thread may run on this core. If the kernel does not tell, it counts as allowed.
+/// Whether this thread may run on this core. If the kernel does not report that, it counts as allowed.
 pub(super) fn is_allowed(core: usize) -> bool {
     sched_getaffinity(None).map_or(true, |cores| cores.is_set(core))
 }

@@ -47,29 +47,29 @@ impl Executor {
     /// Starts the executor on its own thread. Errors if the kernel refuses the thread or its ring.
     pub fn start<F: Future<Output = ()> + 'static>(self, shard: impl FnOnce() -> F + Send + 'static) -> io::Result<()> {
         let runtime = chosen();
-        let (tell, told) = mpsc::channel();
+        let (report_start, started) = mpsc::channel();
         let thread = std::thread::Builder::new().name(self.name.clone());
         let run = move || {
             choose(runtime);
             match runtime {
                 Runtime::IoUring => match self.pinned_if_allowed(|core| ring_check::retry(|| self.on_ring(core))) {
                     Ok(executor) => {
-                        drop(tell.send(Ok(())));
+                        drop(report_start.send(Ok(())));
                         executor.run(shard());
                     }
-                    Err(error) => drop(tell.send(Err(error))),
+                    Err(error) => drop(report_start.send(Err(error))),
                 },
                 Runtime::Epoll => match self.pinned_if_allowed(|core| self.on_epoll(core)) {
                     Ok(executor) => {
-                        drop(tell.send(Ok(())));
+                        drop(report_start.send(Ok(())));
                         executor.block_on(shard());
                     }
-                    Err(error) => drop(tell.send(Err(error))),
+                    Err(error) => drop(report_start.send(Err(error))),
                 },
             }
         };
         thread.spawn(run)?;
-        told.recv().unwrap_or_else(|_| Err(io::Error::other("its thread has ended")))
+        started.recv().unwrap_or_else(|_| Err(io::Error::other("its thread has ended")))
     }
 
     /// Calls `create` with the executor's core, and again without one if the process has lost that core. Kubernetes

@@ -118,13 +118,13 @@ pub fn check(shards: usize) -> Result<ReservedRings, RingUnavailable> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Memlock);
     // If that fails, the limit stays as it is, and is checked below.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
-    let around = HostFacts::find();
-    if around.open_files < OPEN_FILES_MIN {
-        return Err(RingUnavailable::OpenFiles { limit: around.open_files });
+    let facts = HostFacts::find();
+    if facts.open_files < OPEN_FILES_MIN {
+        return Err(RingUnavailable::OpenFiles { limit: facts.open_files });
     }
     match reserve(shards) {
-        Ok(Some(_)) if around.memlock_bytes < MEMLOCK_BYTES_MIN => {
-            Err(RingUnavailable::LockedMemory { limit_bytes: around.memlock_bytes })
+        Ok(Some(_)) if facts.memlock_bytes < MEMLOCK_BYTES_MIN => {
+            Err(RingUnavailable::LockedMemory { limit_bytes: facts.memlock_bytes })
         }
         Ok(Some(rings)) => {
             // glommio opens an eventfd when the first channel is dropped unconnected, and panics if it cannot. That
@@ -132,8 +132,8 @@ pub fn check(shards: usize) -> Result<ReservedRings, RingUnavailable> {
             drop(shared_channel::new_bounded::<()>(1));
             Ok(rings)
         }
-        Ok(None) => Err(RingUnavailable::Kernel { release: around.release }),
-        Err(error) => Err(reason(error, around)),
+        Ok(None) => Err(RingUnavailable::Kernel { release: facts.release }),
+        Err(error) => Err(reason(error, facts)),
     }
 }
 
@@ -218,17 +218,17 @@ impl HostFacts {
     }
 }
 
-fn reason(error: io::Error, around: HostFacts) -> RingUnavailable {
+fn reason(error: io::Error, facts: HostFacts) -> RingUnavailable {
     match error.raw_os_error().map(Errno::from_raw_os_error) {
-        Some(Errno::PERM) if around.disabled > 1 || around.disabled == 1 && !around.is_exempt => {
-            RingUnavailable::SwitchedOff { disabled: around.disabled, group: around.group }
+        Some(Errno::PERM) if facts.disabled > 1 || facts.disabled == 1 && !facts.is_exempt => {
+            RingUnavailable::SwitchedOff { disabled: facts.disabled, group: facts.group }
         }
         Some(Errno::PERM) => RingUnavailable::Filtered,
         // Some container runtimes return the error of a kernel that does not know the call.
-        Some(Errno::NOSYS) if around.is_filtered && !around.is_old() => RingUnavailable::Filtered,
-        Some(Errno::NOSYS) => RingUnavailable::Kernel { release: around.release },
-        Some(Errno::NOMEM) => RingUnavailable::LockedMemory { limit_bytes: around.memlock_bytes },
-        Some(Errno::MFILE) => RingUnavailable::OpenFiles { limit: around.open_files },
+        Some(Errno::NOSYS) if facts.is_filtered && !facts.is_old() => RingUnavailable::Filtered,
+        Some(Errno::NOSYS) => RingUnavailable::Kernel { release: facts.release },
+        Some(Errno::NOMEM) => RingUnavailable::LockedMemory { limit_bytes: facts.memlock_bytes },
+        Some(Errno::MFILE) => RingUnavailable::OpenFiles { limit: facts.open_files },
         _ => RingUnavailable::Other(error),
     }
 }
@@ -241,7 +241,7 @@ mod tests {
     #[test]
     fn the_reason_depends_on_the_surroundings() {
         let check = |errno: Errno, disabled: u32, is_exempt: bool, is_filtered: bool, release: &str, expected: &str| {
-            let around = HostFacts {
+            let facts = HostFacts {
                 disabled,
                 is_exempt,
                 is_filtered,
@@ -250,7 +250,7 @@ mod tests {
                 memlock_bytes: 65536,
                 open_files: 14,
             };
-            let text = reason(errno.into(), around).to_string();
+            let text = reason(errno.into(), facts).to_string();
             assert!(text.contains(expected) && !text.contains('\n'), "{errno:?} {disabled} {release}: {text}");
         };
         check(Errno::PERM, 2, true, false, "6.6.1", "sysctl -w kernel.io_uring_disabled=1 kernel.io_uring_group=7");

@@ -20,24 +20,24 @@ pub const TURN_MAX_OF_DETECTOR: Duration = Duration::from_millis(5);
 
 /// Logs stalls of the shard in lines with `[stall-detector`, from the second one on with a backtrace.
 pub fn detect_on_ring(builder: LocalExecutorBuilder) -> LocalExecutorBuilder {
-    look_at_ring(builder, Stalls::new(warn))
+    watch_ring(builder, Stalls::new(warn))
 }
 
-fn look_at_ring(builder: LocalExecutorBuilder, stalls: Stalls) -> LocalExecutorBuilder {
+fn watch_ring(builder: LocalExecutorBuilder, stalls: Stalls) -> LocalExecutorBuilder {
     builder.preempt_timer(TURN_MAX_OF_DETECTOR).detect_stalls(Some(Box::new(stalls)))
 }
 
 /// Like [`detect_on_ring`] without backtraces, for an executor that this thread is about to create. tokio only reports
 /// that the shard has run out of tasks, so many short tasks in a row count as one stall.
 pub fn detect_on_epoll(builder: &mut Builder) {
-    look_at_epoll(builder, Stalls::new(warn));
+    watch_epoll(builder, Stalls::new(warn));
 }
 
-fn look_at_epoll(builder: &mut Builder, stalls: Stalls) {
+fn watch_epoll(builder: &mut Builder, stalls: Stalls) {
     stalls.turn();
     let ends = Arc::new(stalls);
     let begins = Arc::clone(&ends);
-    builder.on_thread_park(move || ends.look());
+    builder.on_thread_park(move || ends.check());
     builder.on_thread_unpark(move || {
         begins.turn();
     });
@@ -71,7 +71,7 @@ impl Stalls {
     }
 
     /// Reports the last turn if it was a stall.
-    fn look(&self) {
+    fn check(&self) {
         let worked = self.turn();
         if worked >= STALL {
             self.stalled.store(true, Ordering::Relaxed);
@@ -90,7 +90,7 @@ impl StallDetectionHandler for Stalls {
     /// Called at the beginning of each turn. Since the previous one, the shard has run its tasks, polled its ring, and
     /// waited there, which takes no CPU time.
     fn threshold(&self, _queue: TaskQueueHandle, expected: Duration) -> Option<Duration> {
-        self.look();
+        self.check();
         self.stalled.load(Ordering::Relaxed).then(|| STALL.saturating_sub(expected))
     }
 }
@@ -132,11 +132,11 @@ mod tests {
         match runtime {
             Runtime::IoUring => {
                 let builder = LocalExecutorBuilder::new(Placement::Unbound).io_memory(4096).ring_depth(8);
-                look_at_ring(builder, stalls).make().unwrap().run(shard);
+                watch_ring(builder, stalls).make().unwrap().run(shard);
             }
             Runtime::Epoll => {
                 let mut builder = Builder::new_current_thread();
-                look_at_epoll(builder.enable_time(), stalls);
+                watch_epoll(builder.enable_time(), stalls);
                 builder.build_local(LocalOptions::default()).unwrap().block_on(shard);
             }
         }

@@ -217,26 +217,26 @@ pub fn run(cli: &Cli, environment: &Environment, console: &mut Console<'_>) -> i
 }
 
 /// Executes a verb that needs only the outline of the configuration. Returns the exit code.
-fn control_server(verb: &Verb, site: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
+fn control_server(verb: &Verb, paths: &ServerPaths<'_>, console: &mut Console<'_>) -> io::Result<u8> {
     if matches!(verb, Verb::Status(_) | Verb::Health(_))
-        && let Err(error) = site.variables.require(LOCATION_VARIABLES)
+        && let Err(error) = paths.variables.require(LOCATION_VARIABLES)
     {
         writeln!(console.err, "WARN {error}")?;
     }
     let code = match *verb {
-        Verb::Start(_) => daemon::start(site, console)?,
-        Verb::Stop(_) => daemon::stop(site, console)?,
-        Verb::Restart(_) => daemon::restart(site, console)?,
-        Verb::Status(_) => status::status(&site.outline, console)?,
-        Verb::Health(Health { probe, .. }) => status::health(&site.outline, probe, console)?,
+        Verb::Start(_) => daemon::start(paths, console)?,
+        Verb::Stop(_) => daemon::stop(paths, console)?,
+        Verb::Restart(_) => daemon::restart(paths, console)?,
+        Verb::Status(_) => status::status(&paths.outline, console)?,
+        Verb::Health(Health { probe, .. }) => status::health(&paths.outline, probe, console)?,
         Verb::PrintCmd(_) => {
-            if let Err(error) = site.variables.require_for_command_line(&site.path, site.environment) {
+            if let Err(error) = paths.variables.require_for_command_line(&paths.path, paths.environment) {
                 return config_failure(&error, console);
             }
             // As in zkServer.sh. If this fails, the printed command reports the missing directory.
             let _ =
-                site.console_log.parent().map(|dir| std::fs::create_dir_all(site.environment.working_dir.join(dir)));
-            writeln!(console.out, "{}", site.command_line())?;
+                paths.console_log.parent().map(|dir| std::fs::create_dir_all(paths.environment.working_dir.join(dir)));
+            writeln!(console.out, "{}", paths.command_line())?;
             EXIT_OK
         }
         Verb::StartForeground(_)

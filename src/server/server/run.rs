@@ -447,8 +447,8 @@ fn wait_for_stop(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) 
     }
 }
 
-/// Asks the shards to complete the data directory, and waits for them. A second signal ends the process at once, which
-/// loses no acknowledged write.
+/// Requests a graceful shutdown, and waits until the shards complete it. A second signal ends the process at once,
+/// which loses no acknowledged write.
 fn close(closing: &GracefulShutdown, stop: &mpsc::Receiver<StopReason>) -> Result<(), RunError> {
     closing.request();
     while !closing.is_done() {

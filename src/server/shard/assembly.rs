@@ -79,7 +79,7 @@ impl Assembly {
         }
         let ordering_shard = Rc::clone(&server.ordering_shard);
         let upkeep = Rc::clone(&server.upkeep);
-        runtime::spawn(async move { shutdown::close_when_asked(&closing, ordering_shard, upkeep).await });
+        runtime::spawn(async move { shutdown::shut_down_on_request(&closing, ordering_shard, upkeep).await });
         if let Some(local) = local {
             local.start().await;
         }

@@ -68,7 +68,7 @@ const REQUESTS_PER_MESSAGE: usize = 64;
 pub enum ToClients {
     /// These writes are visible now.
     Committed(Arc<CommitBatch>),
-    Answer(OrderingReply),
+    Reply(OrderingReply),
     /// The server now serves in this role, or does not serve.
     Serving(Option<Serving>),
     /// There is no leader: see [`Cnxns::hold`].
@@ -94,7 +94,7 @@ pub struct ClientShard {
     /// The task that serves each slot.
     wakers: RefCell<Vec<Option<Waker>>>,
     uplink: Uplink,
-    presence: Arc<ShardLoad>,
+    load: Arc<ShardLoad>,
     budget_wakers: BudgetWakers,
     /// Whether a connection was served since the last message from another core. If so, the shard stays awake.
     was_active: Cell<bool>,
@@ -109,9 +109,9 @@ pub struct ClientShard {
     tickets: Queue<Ticket>,
     inbox: RefCell<Inbox>,
     /// Notified when there is more long work.
-    more: Notify,
+    deferred_work: Notify,
     /// Notified when requests wait for the next message to the ordering shard.
-    asked: Notify,
+    requests_waiting: Notify,
     rounds: Rounds,
     read_quota: ReadQuota,
     /// For the rest of requests that are longer than [`SHORT_READ_BYTES`].
@@ -131,7 +131,7 @@ impl ClientShard {
     pub fn new(
         cnxns: Cnxns,
         uplink: Uplink,
-        presence: Arc<ShardLoad>,
+        load: Arc<ShardLoad>,
         budget_wakers: BudgetWakers,
         clock: Clock,
         monitor: &Arc<Monitor>,
@@ -142,7 +142,7 @@ impl ClientShard {
             cnxns: RefCell::new(cnxns),
             wakers: RefCell::default(),
             uplink,
-            presence,
+            load,
             budget_wakers,
             was_active: Cell::new(false),
             clock,
@@ -152,8 +152,8 @@ impl ClientShard {
             words: Words::default(),
             tickets: Queue::default(),
             inbox: RefCell::default(),
-            more: Notify::default(),
-            asked: Notify::default(),
+            deferred_work: Notify::default(),
+            requests_waiting: Notify::default(),
             rounds: Rounds::default(),
             read_quota: ReadQuota::default(),
             long_read_quota: ReadQuota::default(),
@@ -168,17 +168,17 @@ impl ClientShard {
         let weak = Rc::downgrade(self);
         runtime::name_long_turns(move || weak.upgrade()?.cnxns.borrow_mut().take_long_job());
         runtime::spawn(Rc::clone(self).tick());
-        runtime::spawn(Rc::clone(self).answer_slow_words());
-        runtime::spawn(Rc::clone(self).do_in_steps());
+        runtime::spawn(Rc::clone(self).send_slow_replies());
+        runtime::spawn(Rc::clone(self).run_deferred_work());
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.read_quota.renew_forever(&shard.rounds).await });
         let shard = Rc::clone(self);
         runtime::spawn(async move { shard.long_read_quota.renew_forever(&shard.rounds).await });
         if self.budget_wakers.shards() > 1 {
-            runtime::spawn(Rc::clone(self).follow_budgets());
+            runtime::spawn(Rc::clone(self).watch_budgets());
         }
         if let Uplink::Remote(_) = self.uplink {
-            runtime::spawn(Rc::clone(self).send_asks());
+            runtime::spawn(Rc::clone(self).send_requests());
         }
     }
 
@@ -188,7 +188,7 @@ impl ClientShard {
 
     /// Whether further commits must wait until this shard has delivered more events.
     pub fn has_event_backlog(&self) -> bool {
-        self.presence.has_event_backlog()
+        self.load.has_event_backlog()
     }
 
     /// Tokens that wait for verification.
@@ -199,14 +199,14 @@ impl ClientShard {
     /// Handles the result of a token's verification.
     pub fn on_gssapi_step(&self, cnxn: CnxnId, step: Result<gssapi::Step, AuthError>) {
         self.cnxns.borrow_mut().on_gssapi_step(cnxn, step);
-        self.hand_on(None);
+        self.dispatch_output(None);
     }
 
     /// Handles a message from the ordering shard on another core.
-    pub fn take_remote(self: &Rc<Self>, message: &ToClients) {
-        self.catch_up(self.presence.wake());
+    pub fn handle_remote_message(self: &Rc<Self>, message: &ToClients) {
+        self.catch_up(self.load.wake());
         self.handle_message(message);
-        self.presence.note_handled(!self.was_active.take() && !self.cnxns.borrow().needs_all_commits());
+        self.load.record_handled(!self.was_active.take() && !self.cnxns.borrow().needs_all_commits());
     }
 
     /// Handles a message from the ordering shard.
@@ -220,9 +220,9 @@ impl ClientShard {
             match message {
                 ToClients::Committed(batch) => {
                     cnxns.committed(now, batch);
-                    self.presence.set_event_backlog(cnxns.has_event_backlog());
+                    self.load.set_event_backlog(cnxns.has_event_backlog());
                 }
-                ToClients::Answer(answer) => cnxns.on_ordering_reply(now, answer),
+                ToClients::Reply(reply) => cnxns.on_ordering_reply(now, reply),
                 ToClients::Serving(Some(Serving { mode: Mode::ReadOnly, tree, .. })) => {
                     cnxns.serve_read_only(Mode::ReadOnly.name(), tree.clone());
                 }
@@ -239,18 +239,18 @@ impl ClientShard {
                 ToClients::Listen(..) => unreachable!("taken above"),
             }
             if matches!(message, ToClients::Serving(_)) {
-                // Health checks tell it from now on, not from the next tick.
+                // Health checks show it from now on, not from the next tick.
                 self.report(&mut cnxns);
             }
         }
-        self.hand_on(None);
+        self.dispatch_output(None);
     }
 
     /// A new batch of writes begins.
     pub fn begin_batch(&self) {
         if self.cnxns.borrow().awaits_batch() {
             self.cnxns.borrow_mut().begin_batch();
-            self.hand_on(None);
+            self.dispatch_output(None);
         }
     }
 
@@ -327,13 +327,13 @@ impl ClientShard {
         loop {
             runtime::sleep(Duration::from_millis(TICK_MS)).await;
             // An old version keeps memory.
-            self.catch_up(self.presence.take_newest());
+            self.catch_up(self.load.take_newest());
             self.cnxns.borrow_mut().tick(self.clock.now());
             self.report(&mut self.cnxns.borrow_mut());
-            self.hand_on(None);
+            self.dispatch_output(None);
             if self.number == 0 {
                 for client in self.monitor.control.take_in_process_clients() {
-                    self.attend_inner(client);
+                    self.serve_in_process(client);
                 }
             }
         }
@@ -348,36 +348,36 @@ impl ClientShard {
 
     /// Does long work in steps, so that it delays no other work. After each step, the runtime serves flushes and
     /// sockets.
-    async fn do_in_steps(self: Rc<Self>) {
+    async fn run_deferred_work(self: Rc<Self>) {
         loop {
-            self.more.notified().await;
+            self.deferred_work.notified().await;
             while self.has_deferred_work() || self.has_event_backlog() {
                 self.cnxns.borrow_mut().run_deferred();
-                self.presence.set_event_backlog(self.cnxns.borrow().has_event_backlog());
+                self.load.set_event_backlog(self.cnxns.borrow().has_event_backlog());
                 self.queries.borrow_mut().pop_front_if(|query| query(&mut self.cnxns.borrow_mut()));
-                self.hand_on(None);
+                self.dispatch_output(None);
                 self.rounds.pass().await;
             }
         }
     }
 
     /// Reacts to other shards' changes of the server's budgets. Never returns.
-    async fn follow_budgets(self: Rc<Self>) {
+    async fn watch_budgets(self: Rc<Self>) {
         loop {
-            self.budget_wakers.woken(self.number).await;
+            self.budget_wakers.wait(self.number).await;
             self.cnxns.borrow_mut().on_wakeup();
-            self.hand_on(None);
+            self.dispatch_output(None);
         }
     }
 
     /// Sends the requests of each turn to the ordering shard on another core, in one message. Never returns.
-    async fn send_asks(self: Rc<Self>) {
+    async fn send_requests(self: Rc<Self>) {
         let Uplink::Remote(outbox) = &self.uplink else { unreachable!("a shard on the same core sends no messages") };
         loop {
-            self.asked.notified().await;
-            let asks = self.cnxns.borrow_mut().pack_ordering_requests();
-            if !asks.is_empty() {
-                outbox.send(asks);
+            self.requests_waiting.notified().await;
+            let requests = self.cnxns.borrow_mut().pack_ordering_requests();
+            if !requests.is_empty() {
+                outbox.send(requests);
             }
         }
     }
@@ -394,7 +394,7 @@ impl ClientShard {
     }
 
     /// Serves an accepted connection, if the limits allow it.
-    pub fn admit(self: &Rc<Self>, NewCnxn { stream, protocol, place }: NewCnxn) {
+    pub fn admit(self: &Rc<Self>, NewCnxn { stream, protocol, guard }: NewCnxn) {
         // If the client has already disconnected, there is nothing to log.
         let Ok((stream, peer)) =
             stream.bind_to_executor().and_then(|stream| stream.peer_addr().map(|peer| (stream, peer)))
@@ -402,8 +402,8 @@ impl ClientShard {
             return;
         };
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
-        let ticket = match self.monitor.control.limits.admit(peer.ip()) {
-            Ok(ticket) => ticket,
+        let permit = match self.monitor.control.limits.admit(peer.ip()) {
+            Ok(permit) => permit,
             Err(refusal) => {
                 self.monitor.control.limits.log_refusal(&refusal);
                 return;
@@ -412,22 +412,28 @@ impl ClientShard {
         drop(stream.set_nodelay(true));
         match &self.security {
             Some(security) if protocol != Protocol::Plain => {
-                runtime::spawn(Rc::clone(self).welcome(Rc::clone(security), stream, peer, (ticket, place), protocol));
+                runtime::spawn(Rc::clone(self).handshake_and_serve(
+                    Rc::clone(security),
+                    stream,
+                    peer,
+                    (permit, guard),
+                    protocol,
+                ));
             }
-            _ => self.attend(Stream::Plain(stream), peer, (ticket, place)),
+            _ => self.serve_socket(Stream::Plain(stream), peer, (permit, guard)),
         }
     }
 
     /// Runs the handshake, if the port has TLS, and then serves the connection.
-    async fn welcome(
+    async fn handshake_and_serve(
         self: Rc<Self>,
         security: Rc<Security>,
         stream: TcpStream,
         peer: SocketAddr,
-        held: (limits::ConnectionPermit, ConnectionGuard),
+        guards: (limits::ConnectionPermit, ConnectionGuard),
         protocol: Protocol,
     ) {
-        let Some(place) = security.begin(&held.0) else {
+        let Some(guard) = security.begin(&guards.0) else {
             return tracing::warn!(
                 "Refused the connection of {peer}: netty.server.outstandingHandshake.limit handshakes are in progress"
             );
@@ -436,9 +442,9 @@ impl ClientShard {
             let is_serving = || self.cnxns.borrow().accepts_clients();
             security.secure(stream, peer, protocol, is_serving).await
         };
-        drop(place);
+        drop(guard);
         match secured {
-            Ok(stream) => self.attend(stream, peer, held),
+            Ok(stream) => self.serve_socket(stream, peer, guards),
             Err(failure) => {
                 let mut cnxns = self.cnxns.borrow_mut();
                 cnxns.counters_mut().handshakes_failed += 1;
@@ -451,12 +457,12 @@ impl ClientShard {
         }
     }
 
-    /// Serves a connection after its handshake. Keeps `held` until the connection ends.
-    fn attend(
+    /// Serves a connection after its handshake. Keeps `guards` until the connection ends.
+    fn serve_socket(
         self: &Rc<Self>,
         mut stream: Stream,
         peer: SocketAddr,
-        held: (limits::ConnectionPermit, ConnectionGuard),
+        guards: (limits::ConnectionPermit, ConnectionGuard),
     ) {
         let id = {
             let mut cnxns = self.cnxns.borrow_mut();
@@ -469,17 +475,17 @@ impl ClientShard {
             }
             id
         };
-        self.serve_to_the_end(ClientStream::Socket(stream), id, peer, held);
+        self.serve_to_the_end(ClientStream::Socket(stream), id, peer, guards);
     }
 
     /// Serves a client inside the server, as if it came from the address that it names.
-    fn attend_inner(self: &Rc<Self>, client: InProcessClient) {
-        let place = ConnectionGuard::new(&self.presence);
+    fn serve_in_process(self: &Rc<Self>, client: InProcessClient) {
+        let guard = ConnectionGuard::new(&self.load);
         let peer = SocketAddr::new(client.ip, 0);
         match self.monitor.control.limits.admit(peer.ip()) {
-            Ok(ticket) => {
+            Ok(permit) => {
                 let id = self.cnxns.borrow_mut().accept(self.clock.now(), peer);
-                self.serve_to_the_end(ClientStream::Inner(client), id, peer, (ticket, place));
+                self.serve_to_the_end(ClientStream::InProcess(client), id, peer, (permit, guard));
             }
             Err(refusal) => self.monitor.control.limits.log_refusal(&refusal),
         }
@@ -490,7 +496,7 @@ impl ClientShard {
         stream: ClientStream,
         id: CnxnId,
         peer: SocketAddr,
-        held: (limits::ConnectionPermit, ConnectionGuard),
+        guards: (limits::ConnectionPermit, ConnectionGuard),
     ) {
         let shard = Rc::clone(self);
         runtime::spawn(async move {
@@ -498,7 +504,7 @@ impl ClientShard {
             shard.cnxns.borrow_mut().disconnected(id);
             // Its room in the limits may have gone to connections that wait.
             shard.wake_waiting(None);
-            drop(held);
+            drop(guards);
             match why {
                 Ok(CloseReason::FourLetter | CloseReason::SessionClosed) => {}
                 Ok(reason) if reason.is_limit() => tracing::warn!("Closed the connection of {peer}: {reason}"),
@@ -513,12 +519,12 @@ impl ClientShard {
 
     /// Serves one connection to its end. Returns an error if the client or the network ends it.
     async fn serve(&self, mut stream: ClientStream, id: CnxnId) -> io::Result<CloseReason> {
-        let mut conversation = ClientBuffers::default();
+        let mut buffers = ClientBuffers::default();
         let why = loop {
             let turn = poll_fn(|cx| {
                 self.set_waker(id, cx.waker());
-                let turn = conversation.turn(self, &mut stream, id, cx);
-                conversation.leave_inbox();
+                let turn = buffers.turn(self, &mut stream, id, cx);
+                buffers.leave_inbox();
                 turn
             });
             match turn.await {
@@ -538,8 +544,8 @@ impl ClientShard {
     /// See [`OrderingState::is_batch_full`](ringkeeper_core::node::ordering::OrderingState::is_batch_full).
     fn is_batch_full(&self) -> bool {
         match &self.uplink {
-            Uplink::Local(requests) => requests.ordering.borrow().is_batch_full(),
-            Uplink::Remote(_) => self.presence.is_batch_full(),
+            Uplink::Local(queue) => queue.ordering.borrow().is_batch_full(),
+            Uplink::Remote(_) => self.load.is_batch_full(),
         }
     }
 
@@ -557,24 +563,25 @@ impl ClientShard {
 
     /// Passes on the output of the connections: requests to the ordering shard, wake-ups to tasks with output, and
     /// four-letter words to the task that answers them. `me` is the connection being served, which needs no wake-up.
-    fn hand_on(&self, me: Option<CnxnId>) {
-        self.take_words();
+    fn dispatch_output(&self, me: Option<CnxnId>) {
+        self.handle_words();
         if self.has_deferred_work() {
-            self.more.notify();
+            self.deferred_work.notify();
         }
         let mut cnxns = self.cnxns.borrow_mut();
         if cnxns.ordering_request_count() > 0 {
             match &self.uplink {
-                Uplink::Local(requests) if me.is_some() => {
-                    let asks = cnxns.take_ordering_requests();
-                    self.read_quota.charge(asks.as_slice().iter().map(|ask| ask.multi_parts(COUNTED_PARTS_MAX)).sum());
-                    requests.order(asks);
+                Uplink::Local(queue) if me.is_some() => {
+                    let requests = cnxns.take_ordering_requests();
+                    self.read_quota
+                        .charge(requests.as_slice().iter().map(|request| request.multi_parts(COUNTED_PARTS_MAX)).sum());
+                    queue.order(requests);
                 }
-                Uplink::Local(requests) => requests.extend(cnxns.take_ordering_requests()),
+                Uplink::Local(queue) => queue.extend(cnxns.take_ordering_requests()),
                 Uplink::Remote(outbox) if cnxns.ordering_request_count() >= REQUESTS_PER_MESSAGE => {
                     outbox.send(cnxns.pack_ordering_requests())
                 }
-                Uplink::Remote(_) => self.asked.notify(),
+                Uplink::Remote(_) => self.requests_waiting.notify(),
             }
         }
         if cnxns.has_tickets() {
@@ -584,7 +591,7 @@ impl ClientShard {
         self.wake_waiting(me);
     }
 
-    /// Wakes the connections and the other shards that can continue. `me` is as for [`ClientShard::hand_on`].
+    /// Wakes the connections and the other shards that can continue. `me` is as for [`ClientShard::dispatch_output`].
     #[inline(always)]
     fn wake_waiting(&self, me: Option<CnxnId>) {
         let mut cnxns = self.cnxns.borrow_mut();
@@ -638,7 +645,7 @@ impl ClientBuffers {
                 ClientSendResult::Blocked => true,
             };
             if !shard.was_active.replace(true) {
-                shard.catch_up(shard.presence.wake());
+                shard.catch_up(shard.load.wake());
             }
             if shard.cnxns.borrow().is_reconnect_handshake(id, &self.input) && stream.has_ended() {
                 let why = "the client has given up its handshake";
@@ -652,7 +659,7 @@ impl ClientBuffers {
             if blocked {
                 shard.cnxns.borrow_mut().count_output(id);
             }
-            shard.hand_on(Some(id));
+            shard.dispatch_output(Some(id));
             match progress {
                 Progress::Closing | Progress::Paused | Progress::Full if blocked => return Poll::Pending,
                 // The last requests have produced output that must be sent first.
@@ -701,9 +708,9 @@ impl ClientBuffers {
             ready!(quota.poll_acquire(ticket, cx));
         }
         quota.charge_bytes(ready!(self.read(shard, stream, bytes_max, cx))?);
-        let shown = shard.presence.shown();
-        if shown > Zxid::ZERO {
-            shard.cnxns.borrow_mut().require_zxid(id, shown);
+        let visible_zxid = shard.load.visible_zxid();
+        if visible_zxid > Zxid::ZERO {
+            shard.cnxns.borrow_mut().require_zxid(id, visible_zxid);
         }
         Poll::Ready(Ok(()))
     }
@@ -726,7 +733,7 @@ impl ClientBuffers {
                 self.sent = 0;
                 let close = shard.cnxns.borrow_mut().take_output(id, &mut self.output);
                 if shard.cnxns.borrow().has_long_replies() {
-                    shard.more.notify();
+                    shard.deferred_work.notify();
                 }
                 if self.output.is_empty() {
                     return Ok(close.map_or(ClientSendResult::All, ClientSendResult::Closed));
@@ -828,13 +835,13 @@ mod tests {
 
     /// The client shard of an idle server, which accepts connections itself.
     fn shard() -> (Rc<ClientShard>, Distributor) {
-        let presence = Arc::<ShardLoad>::default();
-        let distributor = Distributor::new(vec![Recipient::new(None, true, Arc::clone(&presence))]);
-        (shard_with(presence, None), distributor)
+        let load = Arc::<ShardLoad>::default();
+        let distributor = Distributor::new(vec![Recipient::new(None, true, Arc::clone(&load))]);
+        (shard_with(load, None), distributor)
     }
 
     /// A client shard with this way to the ordering shard, or with an ordering shard of its own.
-    fn shard_with(presence: Arc<ShardLoad>, outbox: Option<Rc<Outbox<Vec<OrderingRequest>>>>) -> Rc<ClientShard> {
+    fn shard_with(load: Arc<ShardLoad>, outbox: Option<Rc<Outbox<Vec<OrderingRequest>>>>) -> Rc<ClientShard> {
         let config = Config::parse(b"dataDir=/nowhere\nclientPort=2181\n", Path::new("zoo.cfg")).unwrap().config;
         let clock = Clock::start();
         let sessions = Sessions::new(2000, 0, SessionId(1));
@@ -844,7 +851,7 @@ mod tests {
         let ordering = OrderingState::new(Engine::Standalone(Box::new(pipeline)), Log::new(SegmentLink::default(), 1));
         let uplink = outbox.map_or_else(|| Uplink::Local(Rc::new(RequestQueue::new(ordering, clock))), Uplink::Remote);
         let monitor = Arc::new(Monitor::new(&config, 1, Arc::default()));
-        Rc::new(ClientShard::new(cnxns, uplink, presence, BudgetWakers::new(1), clock, &monitor, 0))
+        Rc::new(ClientShard::new(cnxns, uplink, load, BudgetWakers::new(1), clock, &monitor, 0))
     }
 
     /// Each message costs both cores some time, and may have to wake the other one.
@@ -857,7 +864,7 @@ mod tests {
             let mut receiver = receiver.await.expect("it runs to its end");
             let shard = shard_with(Arc::default(), Some(outbox));
             shard.cnxns.borrow_mut().serve("standalone", DataTree::new().tree().clone(), Epoch::default());
-            runtime::spawn(Rc::clone(&shard).send_asks());
+            runtime::spawn(Rc::clone(&shard).send_requests());
             let connect = || {
                 let mut hello = Vec::new();
                 let start = frame::begin(&mut hello);
@@ -866,16 +873,16 @@ mod tests {
                 let now = shard.clock.now();
                 let id = shard.cnxns.borrow_mut().accept(now, "127.0.0.1:1".parse().expect("an address"));
                 shard.cnxns.borrow_mut().received(now, id, &mut BytesMut::from(&hello[..]));
-                shard.hand_on(Some(id));
+                shard.dispatch_output(Some(id));
             };
             let mut lengths = Vec::new();
             for connections in [3, REQUESTS_PER_MESSAGE + 1] {
                 for _ in 0..connections {
                     connect();
                 }
-                lengths.push(receiver.recv().await.map(|asks| asks.len()));
+                lengths.push(receiver.recv().await.map(|requests| requests.len()));
             }
-            lengths.push(receiver.recv().await.map(|asks| asks.len()));
+            lengths.push(receiver.recv().await.map(|requests| requests.len()));
             lengths
         });
         assert_eq!(messages, [Some(3), Some(REQUESTS_PER_MESSAGE), Some(1)], "many leave at once");
@@ -887,21 +894,21 @@ mod tests {
             runtime::choose(runtime);
             let socket = net::TcpListener::bind("127.0.0.1:0").unwrap();
             let addr = socket.local_addr().unwrap();
-            let answer = runtime::run(async move {
+            let reply = runtime::run(async move {
                 let (shard, distributor) = shard();
                 shard.begin_accepting(Some(OwnedFd::from(socket).into()), None, distributor);
                 // The kernel now accepts the next connection by itself.
                 shard.rounds.pass().await;
                 let mut client = net::TcpStream::connect(addr).unwrap();
                 shard.handle_message(&ToClients::Listen(PortKind::Plain, Arc::default()));
-                let ask = move || {
+                let request = move || {
                     client.set_read_timeout(Some(ringkeeper_testkit::WAIT_TIMEOUT))?;
                     client.write_all(b"srvr")?;
                     client.read_to_string(&mut String::new())
                 };
-                runtime::blocking(ask).await
+                runtime::blocking(request).await
             });
-            let is_ignored = answer.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
+            let is_ignored = reply.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
             assert!(!is_ignored, "{runtime:?}: the connection is open and gets no answer");
         }
     }

@@ -39,9 +39,9 @@ pub struct Disk {
     force_sync: bool,
     flushes_max: usize,
     files: RefCell<BTreeMap<u64, Rc<OpenSegment>>>,
-    /// Without `force_sync`: the segments that [`Disk::settle`] will make durable. They are opened in advance, because
-    /// a flush must not fail if too many files are open.
-    unsettled: RefCell<BTreeMap<u64, File>>,
+    /// Without `force_sync`: the segments that [`Disk::sync_segment`] will make durable. They are opened in advance,
+    /// because a flush must not fail if too many files are open.
+    unsynced: RefCell<BTreeMap<u64, File>>,
     /// Of all batches so far.
     record_bytes: Cell<u64>,
     /// The partly filled last block of the previous flush. The next flush writes it again.
@@ -74,7 +74,7 @@ impl Disk {
             force_sync,
             flushes_max,
             files: RefCell::default(),
-            unsettled: RefCell::default(),
+            unsynced: RefCell::default(),
             record_bytes: Cell::new(0),
             tail: RefCell::default(),
         }
@@ -92,15 +92,15 @@ impl Disk {
         let file = SegmentFile::open(&path, engine, self.force_sync, self.flushes_max + 1).await?;
         let watched = path.clone();
         let syncs = self.force_sync && file.is_real();
-        let look = move || {
+        let inspect = move || {
             let file = File::open(&watched)?;
             let unwritten = if syncs { unwritten(&watched, &file)? } else { 0..0 };
             io::Result::Ok((file, unwritten))
         };
-        let (watched, unwritten) = runtime::blocking(look).await?;
+        let (watched, unwritten) = runtime::blocking(inspect).await?;
         if !self.force_sync {
             let opened = runtime::blocking(move || File::open(path)).await;
-            self.unsettled.borrow_mut().insert(sequence, opened?);
+            self.unsynced.borrow_mut().insert(sequence, opened?);
         }
         let allocate = file.allocator();
         self.files.borrow_mut().insert(sequence, Rc::new(OpenSegment::new(file, watched, unwritten)));
@@ -124,7 +124,7 @@ impl Disk {
 
     /// Closes an open segment that will not be written.
     pub async fn close(&self, sequence: u64) {
-        self.unsettled.borrow_mut().remove(&sequence);
+        self.unsynced.borrow_mut().remove(&sequence);
         let file = self.files.borrow_mut().remove(&sequence);
         if let Some(open) = file.and_then(Rc::into_inner) {
             open.file.close().await;
@@ -145,7 +145,7 @@ impl Disk {
 
     /// Closes all segments, which will be replaced or moved.
     pub async fn close_all(&self) {
-        self.unsettled.take();
+        self.unsynced.take();
         self.close_before(u64::MAX).await;
     }
 
@@ -176,7 +176,7 @@ impl Disk {
         if !self.force_sync
             && let Some(full) = full
         {
-            self.settle(full).await?;
+            self.sync_segment(full).await?;
         }
         let written = file.flush(blocks, position, self.force_sync).await?;
         if written != size {
@@ -187,9 +187,9 @@ impl Disk {
 
     /// Makes a full segment durable. Its successor must not be durable earlier, because a start would miss the records
     /// between them.
-    async fn settle(&self, segment: u64) -> io::Result<()> {
+    async fn sync_segment(&self, segment: u64) -> io::Result<()> {
         // The first flush has none before it.
-        let Some(file) = self.unsettled.borrow_mut().remove(&segment) else { return Ok(()) };
+        let Some(file) = self.unsynced.borrow_mut().remove(&segment) else { return Ok(()) };
         runtime::blocking(move || file.sync_data()).await
     }
 }
@@ -232,7 +232,7 @@ mod tests {
                 disk.finish(disk.begin(&mut batch(1, 1)).unwrap()).await.unwrap();
                 if !force_sync {
                     // A device that cannot be flushed.
-                    let before = disk.unsettled.borrow_mut().insert(1, File::open("/dev/null").unwrap());
+                    let before = disk.unsynced.borrow_mut().insert(1, File::open("/dev/null").unwrap());
                     assert!(before.is_some());
                 }
                 disk.finish(disk.begin(&mut batch(2, 2)).unwrap()).await.is_ok()

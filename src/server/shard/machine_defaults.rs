@@ -1,4 +1,4 @@
-//! The defaults that depend on the machine, which the configuration alone cannot tell.
+//! The defaults that depend on the machine, which the configuration alone does not determine.
 
 use ringkeeper_core::tree::watch::WatchUnit;
 

@@ -139,7 +139,7 @@ const MESSAGES_PER_TURN_MAX: u32 = 16;
 const SLOW_MESSAGE: Duration = Duration::from_millis(1);
 
 /// Passes messages from another core to `take`, until the other end is gone.
-pub async fn pump_in<T: Send + 'static>(mut receiver: ConnectedReceiver<T>, mut take: impl FnMut(T)) {
+pub async fn receive_all<T: Send + 'static>(mut receiver: ConnectedReceiver<T>, mut take: impl FnMut(T)) {
     let rounds = Rounds::default();
     let mut taken = 0;
     while let Some(item) = receiver.recv().await {
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn messages_to_another_core_keep_their_order() {
         let (sender, receiver) = channel::<u32>(4);
-        let (tell, told) = std::sync::mpsc::channel();
+        let (result_sender, results) = std::sync::mpsc::channel();
         let other = Executor {
             name: "other".into(),
             core: None,
@@ -181,7 +181,7 @@ mod tests {
                     runtime::sleep(Duration::from_millis(1)).await;
                 }
             }
-            tell.send(seen).expect("the test waits for it");
+            result_sender.send(seen).expect("the test waits for it");
         };
         other.start(take).expect("the kernel gives a ring");
         let seen = runtime::run(async move {
@@ -195,7 +195,7 @@ mod tests {
             }
             loop {
                 runtime::sleep(Duration::from_millis(1)).await;
-                if let Ok(seen) = told.try_recv() {
+                if let Ok(seen) = results.try_recv() {
                     break seen;
                 }
             }

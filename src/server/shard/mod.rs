@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! sockets <-> clients (Cnxns) -writes-> ordering (Pipeline, Log) --flush--> disk
-//!                  ^------- commits, answers -----------'
+//!                  ^------- commits, replies -----------'
 //! ```
 //!
 //! Requests and commits travel between shards as messages over bounded channels ([`mesh`]). If two roles share a core,

@@ -32,7 +32,7 @@ pub trait PortOwner: 'static {
     /// Accepts no more connections at this address. Earlier ones stay.
     fn close(&self, address: &HostPort);
 
-    /// Tells operators that `tries` attempts to open this address have failed. `is_last`: there will be no other one.
+    /// Logs that `tries` attempts to open this address have failed. `is_last`: there will be no other one.
     fn failed(&self, address: &HostPort, why: &io::Error, tries: u32, is_last: bool);
 }
 

@@ -103,11 +103,11 @@ pub struct OrderingShard {
     /// Set if the thread may leave its core.
     affinity: RefCell<Option<AdaptiveAffinity>>,
     /// Notified when the core has left work to a later turn.
-    more: Notify,
+    deferred_work: Notify,
     /// Notified when a record does not fit, or a segment was taken into use.
     pub segment_wanted: Notify,
     /// Notified when transactions were committed or became durable.
-    pub safe_some: Notify,
+    pub commit_progress: Notify,
     /// Notified at each tick of the ordering shard.
     pub ticked: Notify,
     pub test_hook: TestHook,
@@ -152,9 +152,9 @@ impl OrderingShard {
             appended: RefCell::default(),
             fatal,
             affinity: RefCell::default(),
-            more: Notify::default(),
+            deferred_work: Notify::default(),
             segment_wanted: Notify::default(),
-            safe_some: Notify::default(),
+            commit_progress: Notify::default(),
             ticked: Notify::default(),
             test_hook: TestHook::default(),
         }
@@ -207,11 +207,11 @@ impl OrderingShard {
             }
         });
         self.ordering.borrow_mut().handle_events(self.clock.now(), self.clock.wall(), events);
-        self.hand_on();
+        self.dispatch_output();
     }
 
     /// Handles a report of the elections.
-    pub fn hear_election(self: &Rc<Self>, report: Report) {
+    pub fn handle_election_report(self: &Rc<Self>, report: Report) {
         if let Report::Elected(elected) = &report {
             self.test_hook.emit(DriverEvent::Elected(elected));
             let takes_part = elected.state != ServerState::Observing;
@@ -243,18 +243,18 @@ impl OrderingShard {
     pub(super) async fn run(self: Rc<Self>) {
         let ordering = Rc::downgrade(&self.ordering);
         runtime::name_long_turns(move || ordering.upgrade()?.borrow_mut().take_long_job());
-        runtime::spawn(Rc::clone(&self).do_in_steps());
+        runtime::spawn(Rc::clone(&self).run_deferred_work());
         loop {
             self.requests.turn().await;
-            self.hand_on();
+            self.dispatch_output();
         }
     }
 
     /// Continues the work that turns have left. Before each step, the runtime serves flushes, sockets and timers. Never
     /// ends.
-    async fn do_in_steps(self: Rc<Self>) {
+    async fn run_deferred_work(self: Rc<Self>) {
         loop {
-            self.more.notified().await;
+            self.deferred_work.notified().await;
             self.rounds.pass().await;
             while self.is_shard_behind() {
                 runtime::sleep(LAG_POLL_INTERVAL).await;
@@ -263,7 +263,7 @@ impl OrderingShard {
             for _ in 0..expired {
                 self.metrics.session_expired();
             }
-            self.hand_on();
+            self.dispatch_output();
         }
     }
 
@@ -296,7 +296,7 @@ impl OrderingShard {
             for _ in 0..expired {
                 self.metrics.session_expired();
             }
-            self.hand_on();
+            self.dispatch_output();
         }
     }
 
@@ -306,7 +306,7 @@ impl OrderingShard {
         self.ordering.borrow_mut().log.allocate_with(allocate);
         self.ordering.borrow_mut().log.add_spare(spare);
         self.test_hook.emit(DriverEvent::Spare);
-        self.hand_on();
+        self.dispatch_output();
         Ok(())
     }
 
@@ -318,7 +318,7 @@ impl OrderingShard {
     /// See [`OrderingState::stop`].
     pub fn stop_ordering(self: &Rc<Self>) {
         self.ordering.borrow_mut().stop(self.clock.now(), self.clock.wall());
-        self.hand_on();
+        self.dispatch_output();
     }
 
     /// Closes the connections of a standalone server, which then accepts no requests.
@@ -328,11 +328,11 @@ impl OrderingShard {
     }
 
     /// Serves clients again: see [`OrderingState::resume`].
-    pub fn serve_again(self: &Rc<Self>, engine: Option<Engine>) {
+    pub fn resume_serving(self: &Rc<Self>, engine: Option<Engine>) {
         self.ordering.borrow_mut().resume(engine);
         let tree = self.ordering.borrow().safe_state().map(|(data_tree, _)| data_tree.tree().clone());
         self.serve(tree.map(|tree| Serving::alone(Mode::Standalone, tree)));
-        self.hand_on();
+        self.dispatch_output();
     }
 
     /// See [`OrderingState::shutdown_state`].
@@ -341,7 +341,7 @@ impl OrderingShard {
     }
 
     /// Whether this is a server of an ensemble.
-    pub fn is_of_ensemble(&self) -> bool {
+    pub fn is_ensemble_member(&self) -> bool {
         matches!(&self.ordering.borrow().engine, Engine::Ensemble(_))
     }
 
@@ -374,7 +374,7 @@ impl OrderingShard {
     }
 
     /// Passes on the output of the engine, and starts a flush if transactions wait for one.
-    fn hand_on(self: &Rc<Self>) {
+    fn dispatch_output(self: &Rc<Self>) {
         let now = self.clock.now();
         let output = self.ordering.borrow_mut().pump(now);
         self.test_hook.emit(DriverEvent::Output(&self.ordering));
@@ -383,10 +383,10 @@ impl OrderingShard {
             match action {
                 Action::Serve(serving) => self.serve(serving.map(|it| *it)),
                 Action::Hold(reads_until) => self.hold(reads_until),
-                Action::DropTree => self.tell_all(|| ToClients::DropTree),
+                Action::DropTree => self.send_to_all(|| ToClients::DropTree),
                 Action::Publish(batch) => self.publish(*batch),
                 Action::Backfill(backlog) => self.recent.lock().backfill(*backlog),
-                Action::Reply(cnxn, answer) => self.tell(cnxn, answer),
+                Action::Reply(cnxn, reply) => self.send_reply(cnxn, reply),
                 Action::Close(link, why) => {
                     self.telemetry.journal.link_ended(link, &why);
                     self.ensemble_actions.push(Action::Close(link, why));
@@ -397,25 +397,25 @@ impl OrderingShard {
         if self.ordering.borrow_mut().write_log() {
             self.segment_wanted.notify();
         }
-        self.note_appended();
+        self.record_append_time();
         self.start_flush();
         self.share_batch();
         let mut ordering = self.ordering.borrow_mut();
         if ordering.resume_blocked(now, || self.clock.wall()) || ordering.has_deferred_work() {
-            self.more.notify();
+            self.deferred_work.notify();
         }
     }
 
-    fn tell(&self, cnxn: CnxnId, answer: OrderingReply) {
+    fn send_reply(&self, cnxn: CnxnId, reply: OrderingReply) {
         match self.shards.get(usize::from(cnxn.shard)) {
-            Some(Downlink::Local(shard)) => shard.handle_message(&ToClients::Answer(answer)),
-            Some(Downlink::Remote(shard)) => shard.send(ToClients::Answer(answer)),
+            Some(Downlink::Local(shard)) => shard.handle_message(&ToClients::Reply(reply)),
+            Some(Downlink::Remote(shard)) => shard.send(ToClients::Reply(reply)),
             None => {}
         }
     }
 
     /// Notes when new transactions began to wait for a flush.
-    fn note_appended(&self) {
+    fn record_append_time(&self) {
         let log = &self.ordering.borrow().log;
         let last = log.last_zxid();
         let mut appended = self.appended.borrow_mut();
@@ -448,7 +448,7 @@ impl OrderingShard {
         true
     }
 
-    /// Tells the client shards whether the next batch is full.
+    /// Shares with the client shards whether the next batch is full.
     fn share_batch(&self) {
         let is_full = self.ordering.borrow().is_batch_full();
         for shard in &self.shards {
@@ -537,9 +537,9 @@ impl OrderingShard {
         if let Some(batch) = batch {
             self.publish(batch);
         }
-        self.hand_on();
+        self.dispatch_output();
         // A quorum may have committed these transactions before they were durable here.
-        self.safe_some.notify();
+        self.commit_progress.notify();
     }
 
     /// Lets all client shards see what was committed.
@@ -548,7 +548,7 @@ impl OrderingShard {
         let begin = runtime::now();
         let batch = Arc::new(batch);
         self.recent.lock().add(self.clock.now(), batch.tree.zxid(), &batch.results.changes);
-        self.show(batch.tree.zxid());
+        self.set_visible_zxid(batch.tree.zxid());
         let mut destinations = None;
         for (number, shard) in self.shards.iter().enumerate() {
             match shard {
@@ -564,12 +564,12 @@ impl OrderingShard {
         if let Some(batch) = Arc::into_inner(batch) {
             self.ordering.borrow_mut().reuse(batch.results);
         }
-        self.safe_some.notify();
+        self.commit_progress.notify();
     }
 
-    fn show(&self, zxid: Zxid) {
+    fn set_visible_zxid(&self, zxid: Zxid) {
         for shard in self.remote_shards() {
-            shard.load.show(zxid);
+            shard.load.set_visible_zxid(zxid);
         }
     }
 
@@ -591,7 +591,7 @@ impl OrderingShard {
     /// Lets clients connect at another socket, or at none.
     pub fn listen_for_clients(&self, kind: PortKind, socket: Option<ListeningSocket>) {
         let socket = Arc::new(Mutex::new(socket));
-        self.tell_all(|| ToClients::Listen(kind, Arc::clone(&socket)));
+        self.send_to_all(|| ToClients::Listen(kind, Arc::clone(&socket)));
     }
 
     /// Clients wait for a leader. They keep the state that they have.
@@ -599,8 +599,8 @@ impl OrderingShard {
         self.test_hook.emit(DriverEvent::Hold);
         self.end_term();
         self.serving_changes.set(self.serving_changes.get() + 1);
-        self.tell_all(|| ToClients::Hold(reads_until));
-        self.safe_some.notify();
+        self.send_to_all(|| ToClients::Hold(reads_until));
+        self.commit_progress.notify();
     }
 
     /// Begins or stops to serve clients.
@@ -613,18 +613,18 @@ impl OrderingShard {
         self.serving_changes.set(self.serving_changes.get() + 1);
         // Without a new state, the last one stays shown: other shards answer reads until they get this message.
         if let Some(serving) = &serving {
-            self.show(serving.tree.zxid());
+            self.set_visible_zxid(serving.tree.zxid());
         }
-        self.tell_all(|| ToClients::Serving(serving.clone()));
+        self.send_to_all(|| ToClients::Serving(serving.clone()));
         // Tasks that wait for a commit check the state again, because the commit may never come.
-        self.safe_some.notify();
+        self.commit_progress.notify();
     }
 
     fn end_term(&self) {
         self.recent.lock().end_term(types::Instant(self.clock.now().0.saturating_sub(self.undetected_ms)));
     }
 
-    fn tell_all(&self, message: impl Fn() -> ToClients) {
+    fn send_to_all(&self, message: impl Fn() -> ToClients) {
         for shard in &self.shards {
             match shard {
                 Downlink::Local(shard) => shard.handle_message(&message()),

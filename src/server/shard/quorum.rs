@@ -1,4 +1,4 @@
-//! Drives a server's part in its ensemble, apart from the log and the clients: carries out its
+//! Drives a server's part in its ensemble, apart from the log and the clients: executes its
 //! [actions](ringkeeper_core::node::actions) in order, and reports their results to it.
 //!
 //! Elections and the links to learners have shards of their own: [`election_shard`] and [`broadcast_shard`].
@@ -71,20 +71,20 @@ pub async fn join<S: LinkOwner>(
     Member { owner, elections, broadcast, login, names }: Member<S>,
 ) {
     let saves = Rc::new(Queue::default());
-    let hears = Rc::clone(ordering_shard);
+    let shard = Rc::clone(ordering_shard);
     let to_save = Rc::clone(&saves);
-    let take = move |report| match report {
+    let on_report = move |report| match report {
         elections::Report::Save(save) => to_save.push(save),
-        report => hears.hear_election(report),
+        report => shard.handle_election_report(report),
     };
-    let to_election = elections.connect(take).await;
+    let to_election = elections.connect(on_report).await;
     if ensemble.data_guard
         && let Err(error) = guard_files::start(ensemble.my_id, config.data_dirs(), ordering_shard, &to_election, saves)
     {
         return ordering_shard.fail(error.to_string());
     }
     runtime::spawn(report_progress(Rc::clone(&to_election), ensemble.hang_timeout));
-    runtime::spawn(Rc::clone(&names).get_to_know(Arc::clone(ensemble.view.current())));
+    runtime::spawn(Rc::clone(&names).resolve_in_advance(Arc::clone(ensemble.view.current())));
     let link_ids = broadcast.as_ref().map(BroadcastChannels::link_ids).unwrap_or_default();
     let links = LearnerLinks::start(Rc::clone(&owner), config.log_dir(), ensemble.sends_create2_in_multi, link_ids);
     let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
@@ -116,7 +116,7 @@ pub async fn join<S: LinkOwner>(
         links,
         client_ports: PortKind::ALL
             .map(|kind| Rc::new(ClientPort::new(kind, ensemble, config, Rc::clone(ordering_shard)))),
-        takes_writes: WritableAnnouncer::new(config),
+        writable_announcer: WritableAnnouncer::new(config),
         names,
         dynamic_files: DynamicFiles::new(&config.path, ensemble.my_id),
         configs: Queue::default(),
@@ -134,7 +134,7 @@ struct EnsembleDriver<S> {
     /// The links on this core.
     links: Rc<LearnerLinks<S>>,
     client_ports: [Rc<ClientPort>; 2],
-    takes_writes: WritableAnnouncer,
+    writable_announcer: WritableAnnouncer,
     names: Rc<Resolver>,
     dynamic_files: DynamicFiles,
     /// Configurations to save, one after the other.
@@ -142,9 +142,9 @@ struct EnsembleDriver<S> {
 }
 
 impl<S: LinkOwner> EnsembleDriver<S> {
-    /// Carries out actions as they arrive. Never returns.
+    /// Executes actions as they arrive. Never returns.
     async fn run(self: Rc<Self>) {
-        runtime::spawn(Rc::clone(&self).keep_configs());
+        runtime::spawn(Rc::clone(&self).save_configs());
         let actions = Rc::clone(self.ordering_shard.ensemble_actions());
         loop {
             self.execute(actions.next().await);
@@ -175,7 +175,7 @@ impl<S: LinkOwner> EnsembleDriver<S> {
             Action::Announce(mode, epoch) => {
                 tracing::info!("{} in epoch {epoch}: clients are served", mode_name(mode));
                 if mode == Mode::Leading {
-                    self.takes_writes.announce();
+                    self.writable_announcer.announce();
                 }
             }
             Action::Serve(_)
@@ -197,12 +197,12 @@ impl<S: LinkOwner> EnsembleDriver<S> {
     }
 
     /// Saves configurations, and moves the client port to the address in the newest one. Never returns.
-    async fn keep_configs(self: Rc<Self>) {
+    async fn save_configs(self: Rc<Self>) {
         loop {
             let view = self.configs.next().await;
             let files = self.dynamic_files.clone();
             let me = view.current().member(self.my_id).cloned();
-            runtime::spawn(Rc::clone(&self.names).get_to_know(Arc::clone(view.current())));
+            runtime::spawn(Rc::clone(&self.names).resolve_in_advance(Arc::clone(view.current())));
             if let Some(pending) = view.pending()
                 && self.names.is_renamed(self.my_id, view.current(), pending).await
             {

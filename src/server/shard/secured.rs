@@ -55,7 +55,7 @@ impl Stream {
         }
     }
 
-    /// Closes both directions. With TLS, tells the client first.
+    /// Closes both directions. With TLS, notifies the client first.
     pub async fn close(&mut self) -> io::Result<()> {
         match self {
             Stream::Plain(stream) => stream.shutdown(Shutdown::Both).await,

@@ -47,22 +47,22 @@ type Callback = dyn Fn(DriverEvent<'_>);
 #[derive(Default)]
 pub struct TestHook {
     #[cfg(any(test, feature = "sim"))]
-    sees: OnceCell<Box<Callback>>,
+    callback: OnceCell<Box<Callback>>,
 }
 
 impl TestHook {
     #[cfg(any(test, feature = "sim"))]
-    pub fn install(&self, sees: impl Fn(DriverEvent<'_>) + 'static) {
-        assert!(self.sees.set(Box::new(sees)).is_ok(), "there is one test hook");
+    pub fn install(&self, callback: impl Fn(DriverEvent<'_>) + 'static) {
+        assert!(self.callback.set(Box::new(callback)).is_ok(), "there is one test hook");
     }
 
     #[inline(always)]
-    pub fn emit(&self, seen: DriverEvent<'_>) {
+    pub fn emit(&self, event: DriverEvent<'_>) {
         #[cfg(any(test, feature = "sim"))]
-        if let Some(sees) = self.sees.get() {
-            sees(seen);
+        if let Some(callback) = self.callback.get() {
+            callback(event);
         }
         #[cfg(not(any(test, feature = "sim")))]
-        let _ = seen;
+        let _ = event;
     }
 }

@@ -47,10 +47,10 @@ async fn follow(refresh: impl FnOnce() -> Option<Result<(), Problem>> + Send + '
 }
 
 /// Runs a handshake. Returns the text that has arrived behind it.
-pub async fn shake_hands(
+pub async fn run_handshake(
     stream: &mut TcpStream,
     mut channel: Channel,
-    turns: &Rc<Semaphore>,
+    permits: &Rc<Semaphore>,
 ) -> io::Result<(Channel, Vec<u8>)> {
     let mut early = Vec::new();
     let mut is_first_step = channel.sends_first();
@@ -59,7 +59,7 @@ pub async fn shake_hands(
             receive(stream, &mut channel).await?;
         }
         let opened;
-        (channel, opened) = take_step(channel, turns).await;
+        (channel, opened) = take_step(channel, permits).await;
         // All records of a step are sent in one write, also an alert.
         let sent = poll_fn(|cx| send(stream, &mut channel, cx)).await;
         early.extend(opened.map_err(|error| io::Error::new(io::ErrorKind::PermissionDenied, trust::explain(&error)))?);
@@ -69,8 +69,8 @@ pub async fn shake_hands(
 }
 
 /// Computes the next step of a handshake on a helper thread, in turn with other handshakes. Returns the text behind it.
-async fn take_step(mut channel: Channel, turns: &Rc<Semaphore>) -> (Channel, Result<Vec<u8>, rustls::Error>) {
-    let turn = turns.acquire_static_permit(1).await.ok();
+async fn take_step(mut channel: Channel, permits: &Rc<Semaphore>) -> (Channel, Result<Vec<u8>, rustls::Error>) {
+    let permit = permits.acquire_static_permit(1).await.ok();
     let compute = move || {
         let mut buffer = vec![0; BUFFER_MIN];
         let opened = channel.open(&mut buffer, 0).map(|text| buffer[..text].to_vec());
@@ -79,7 +79,7 @@ async fn take_step(mut channel: Channel, turns: &Rc<Semaphore>) -> (Channel, Res
     // If the connection is given up, the helper thread still computes, and the next handshake has to wait for it.
     let computed = runtime::spawn(async move {
         let opened = runtime::computing(compute).await;
-        drop(turn);
+        drop(permit);
         opened
     });
     computed.await.expect("it is never cancelled")

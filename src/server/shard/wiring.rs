@@ -62,7 +62,7 @@ type ToRemote = (Receiver<Vec<OrderingRequest>>, Sender<ToClients>, Arc<ShardLoa
 
 /// The ends of a client shard on a core of its own.
 pub struct RemoteEnds {
-    asks: Sender<Vec<OrderingRequest>>,
+    requests: Sender<Vec<OrderingRequest>>,
     messages: Receiver<ToClients>,
     access: Access,
 }
@@ -70,7 +70,7 @@ pub struct RemoteEnds {
 /// The sources of the connections of a client shard.
 struct Access {
     number: usize,
-    presence: Arc<ShardLoad>,
+    load: Arc<ShardLoad>,
     budgets: Budgets,
     budget_wakers: BudgetWakers,
     /// Set for the shard that accepts connections.
@@ -85,7 +85,7 @@ struct ClientSockets {
     socket: Option<ListeningSocket>,
     secured: Option<ListeningSocket>,
     /// For each client shard: the way there (`None` for the shard that accepts), whether it is favoured, and its
-    /// presence.
+    /// load.
     recipients: Vec<(Option<Sender<NewCnxn>>, bool, Arc<ShardLoad>)>,
 }
 
@@ -102,13 +102,13 @@ impl Wiring {
         let budgets = Budgets::new(shards);
         let budget_wakers = BudgetWakers::new(shards);
         for number in 0..shards {
-            let presence = Arc::new(ShardLoad::new(is_audited));
+            let load = Arc::new(ShardLoad::new(is_audited));
             let channel = (number > 0).then(|| runtime::channel(CHANNEL_MESSAGES_MAX));
             let (sender, handed_over) = channel.unzip();
-            recipients.push((sender, favours_local && local == Some(number), Arc::clone(&presence)));
+            recipients.push((sender, favours_local && local == Some(number), Arc::clone(&load)));
             accesses.push(Access {
                 number,
-                presence,
+                load,
                 budgets: budgets.clone(),
                 budget_wakers: budget_wakers.clone(),
                 sockets: None,
@@ -126,10 +126,10 @@ impl Wiring {
                 ordering.local = Some(access);
                 continue;
             }
-            let (asks, asked) = runtime::channel(CHANNEL_MESSAGES_MAX);
+            let (requests, receiver) = runtime::channel(CHANNEL_MESSAGES_MAX);
             let (to_shard, messages) = runtime::channel(CHANNEL_MESSAGES_MAX);
-            ordering.to_clients.push(Some((asked, to_shard, Arc::clone(&access.presence))));
-            remote.push(RemoteEnds { asks, messages, access });
+            ordering.to_clients.push(Some((receiver, to_shard, Arc::clone(&access.load))));
+            remote.push(RemoteEnds { requests, messages, access });
         }
         Wiring { ordering, remote }
     }
@@ -140,25 +140,27 @@ impl OrderingEnds {
     /// and the local one if there is one. `cnxns` makes its connections from its number.
     pub async fn connect(
         self,
-        requests: &Rc<RequestQueue>,
+        queue: &Rc<RequestQueue>,
         cnxns: impl FnOnce(usize) -> Cnxns,
         monitor: &Arc<Monitor>,
     ) -> (Vec<Downlink>, Option<UnstartedShard>) {
         let local = self.local.map(|access| {
-            let uplink = Uplink::Local(Rc::clone(requests));
-            UnstartedShard::new(cnxns(access.number), uplink, access, monitor, requests.clock)
+            let uplink = Uplink::Local(Rc::clone(queue));
+            UnstartedShard::new(cnxns(access.number), uplink, access, monitor, queue.clock)
         });
         let mut downlinks = Vec::new();
         for ends in self.to_clients {
-            let Some((asked, to_shard, presence)) = ends else {
+            let Some((receiver, to_shard, load)) = ends else {
                 let local = local.as_ref().expect("a shard without ends is the local one");
                 downlinks.push(Downlink::Local(Rc::clone(&local.shard)));
                 continue;
             };
-            let asked = asked.connect().await;
-            let requests = Rc::clone(requests);
-            downlinks.push(Downlink::Remote(RemoteShard::new(outbox(to_shard).await, presence)));
-            runtime::spawn(mesh::pump_in(asked, move |mut asks: Vec<OrderingRequest>| requests.order(asks.drain(..))));
+            let receiver = receiver.connect().await;
+            let queue = Rc::clone(queue);
+            downlinks.push(Downlink::Remote(RemoteShard::new(outbox(to_shard).await, load)));
+            runtime::spawn(mesh::receive_all(receiver, move |mut requests: Vec<OrderingRequest>| {
+                queue.order(requests.drain(..))
+            }));
         }
         (downlinks, local)
     }
@@ -172,11 +174,13 @@ impl RemoteEnds {
 
     /// Starts the client shard on this core, and waits until it is connected to the other shards.
     pub async fn start(self, cnxns: Cnxns, monitor: &Arc<Monitor>, clock: Clock) -> Rc<ClientShard> {
-        let uplink = Uplink::Remote(outbox(self.asks).await);
+        let uplink = Uplink::Remote(outbox(self.requests).await);
         let unstarted = UnstartedShard::new(cnxns, uplink, self.access, monitor, clock);
         let shard = Rc::clone(&unstarted.shard);
-        let taker = Rc::clone(&unstarted.shard);
-        runtime::spawn(mesh::pump_in(self.messages.connect().await, move |message| taker.take_remote(&message)));
+        let target = Rc::clone(&unstarted.shard);
+        runtime::spawn(mesh::receive_all(self.messages.connect().await, move |message| {
+            target.handle_remote_message(&message)
+        }));
         unstarted.start().await;
         shard
     }
@@ -186,9 +190,9 @@ impl UnstartedShard {
     fn new(mut cnxns: Cnxns, uplink: Uplink, access: Access, monitor: &Arc<Monitor>, clock: Clock) -> UnstartedShard {
         cnxns.replay_from(access.recent.clone());
         cnxns.share_budgets(&access.budgets);
-        let presence = Arc::clone(&access.presence);
+        let load = Arc::clone(&access.load);
         let wakers = access.budget_wakers.clone();
-        let shard = Rc::new(ClientShard::new(cnxns, uplink, presence, wakers, clock, monitor, access.number));
+        let shard = Rc::new(ClientShard::new(cnxns, uplink, load, wakers, clock, monitor, access.number));
         UnstartedShard { shard, access }
     }
 
@@ -197,20 +201,20 @@ impl UnstartedShard {
         let UnstartedShard { shard, access } = self;
         shard.start();
         if let Some(keys) = access.keys {
-            runtime::spawn(logins::judge(Rc::clone(&shard), keys));
+            runtime::spawn(logins::verify_tokens(Rc::clone(&shard), keys));
         }
         if let Some(receiver) = access.handed_over {
-            let taker = Rc::clone(&shard);
-            runtime::spawn(mesh::pump_in(receiver.connect().await, move |new_cnxn| taker.admit(new_cnxn)));
+            let target = Rc::clone(&shard);
+            runtime::spawn(mesh::receive_all(receiver.connect().await, move |new_cnxn| target.admit(new_cnxn)));
         }
         if let Some(ClientSockets { socket, secured, recipients }) = access.sockets {
             let mut connected = Vec::new();
-            for (sender, is_favoured, presence) in recipients {
+            for (sender, is_favoured, load) in recipients {
                 let outbox = match sender {
                     Some(sender) => Some(outbox(sender).await),
                     None => None,
                 };
-                connected.push(Recipient::new(outbox, is_favoured, presence));
+                connected.push(Recipient::new(outbox, is_favoured, load));
             }
             shard.begin_accepting(socket, secured, Distributor::new(connected));
         }

@@ -43,7 +43,7 @@ pub struct Process(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct TaskId(u64);
 
-/// When an event happens. Events at the same time happen in the order in which they were planned.
+/// When an event happens. Events at the same time happen in the order in which they were scheduled.
 type EventTime = (u64, u64);
 
 enum SimEvent {
@@ -52,7 +52,7 @@ enum SimEvent {
     Network(network::NetworkEvent),
 }
 
-struct Task {
+struct SimTask {
     process: Process,
     /// `None` while it runs.
     work: Option<Pin<Box<dyn Future<Output = ()>>>>,
@@ -81,9 +81,9 @@ struct State {
     random: SplitMix64,
     /// How often a thread needs milliseconds to continue.
     stall_percent: u64,
-    agenda: BTreeMap<EventTime, SimEvent>,
-    planned: u64,
-    tasks: BTreeMap<TaskId, Task>,
+    events: BTreeMap<EventTime, SimEvent>,
+    scheduled: u64,
+    tasks: BTreeMap<TaskId, SimTask>,
     processes: BTreeMap<Process, ProcessState>,
     clocks: BTreeMap<Host, Clocks>,
     disks: BTreeMap<Host, Rc<dyn Disk>>,
@@ -103,9 +103,9 @@ thread_local! {
     static SLEPT: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
-/// Passes the state to `look`. `None` if the simulation has ended, while its last tasks are dropped.
-fn with<T>(look: impl FnOnce(&mut State) -> T) -> Option<T> {
-    STATE.try_with(|state| state.borrow_mut().as_mut().map(look)).ok().flatten()
+/// Passes the state to `f`. `None` if the simulation has ended, while its last tasks are dropped.
+fn with<T>(f: impl FnOnce(&mut State) -> T) -> Option<T> {
+    STATE.try_with(|state| state.borrow_mut().as_mut().map(f)).ok().flatten()
 }
 
 fn next_number() -> u64 {
@@ -144,8 +144,8 @@ impl Simulation {
             now_us: 0,
             random: SplitMix64(seed),
             stall_percent: 5,
-            agenda: BTreeMap::new(),
-            planned: 0,
+            events: BTreeMap::new(),
+            scheduled: 0,
             tasks: BTreeMap::new(),
             processes: BTreeMap::new(),
             clocks: BTreeMap::new(),
@@ -164,8 +164,8 @@ impl Simulation {
         self
     }
 
-    fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        with(look).expect("it has not ended")
+    fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
+        with(f).expect("it has not ended")
     }
 
     /// Starts a process without tasks.
@@ -193,14 +193,14 @@ impl Simulation {
         }
     }
 
-    /// Ends a process. The kernel closes its connections. Without `says_so`, the other hosts do not learn it, because
-    /// the power has failed.
-    pub fn end(&self, process: Process, says_so: bool) {
-        self.with(|state| state.end_sockets(process, says_so));
+    /// Ends a process. The kernel closes its connections. Without `closes_connections`, the other hosts do not learn
+    /// it, because the power has failed.
+    pub fn end(&self, process: Process, closes_connections: bool) {
+        self.with(|state| state.end_sockets(process, closes_connections));
         // What its tasks begin while they are dropped must not run.
         self.suspend(process);
         loop {
-            let tasks: Vec<Task> = self.with(|state| {
+            let tasks: Vec<SimTask> = self.with(|state| {
                 let own = state.tasks.iter().filter(|(_, task)| task.process == process).map(|(id, _)| *id);
                 let own: Vec<TaskId> = own.collect();
                 own.into_iter().filter_map(|id| state.tasks.remove(&id)).collect()
@@ -265,8 +265,8 @@ impl Simulation {
     /// When the next event happens.
     pub fn next_us(&self) -> Option<u64> {
         self.with(|state| {
-            state.plan_woken();
-            state.agenda.first_key_value().map(|(when, _)| when.0)
+            state.schedule_woken();
+            state.events.first_key_value().map(|(when, _)| when.0)
         })
     }
 
@@ -277,20 +277,20 @@ impl Simulation {
     /// Lets time pass in which nothing happens.
     pub fn wait_until(&self, now_us: u64) {
         self.with(|state| {
-            state.plan_woken();
-            let next = state.agenda.first_key_value().map_or(u64::MAX, |(when, _)| when.0);
+            state.schedule_woken();
+            let next = state.events.first_key_value().map_or(u64::MAX, |(when, _)| when.0);
             assert!(now_us <= next, "something happens before {now_us}: at {next}");
             state.now_us = state.now_us.max(now_us);
         });
     }
 
-    /// Carries out the next event. Returns the process whose task has run, if any.
+    /// Executes the next event. Returns the process whose task has run, if any.
     pub fn step(&self) -> Option<Process> {
         let next = self.with(|state| {
-            state.plan_woken();
-            let ((at, _), happening) = state.agenda.pop_first()?;
+            state.schedule_woken();
+            let ((at, _), event) = state.events.pop_first()?;
             state.now_us = at;
-            Some(happening)
+            Some(event)
         });
         match next? {
             SimEvent::Run(task) => run(task),
@@ -298,8 +298,8 @@ impl Simulation {
                 waker.wake();
                 None
             }
-            SimEvent::Network(happening) => {
-                self.with(|state| state.happen(happening));
+            SimEvent::Network(event) => {
+                self.with(|state| state.handle_network_event(event));
                 None
             }
         }
@@ -315,10 +315,10 @@ impl Drop for Simulation {
 }
 
 impl State {
-    fn plan(&mut self, delay_us: u64, happening: SimEvent) -> EventTime {
-        self.planned += 1;
-        let when = (self.now_us + delay_us, self.planned);
-        self.agenda.insert(when, happening);
+    fn schedule(&mut self, delay_us: u64, event: SimEvent) -> EventTime {
+        self.scheduled += 1;
+        let when = (self.now_us + delay_us, self.scheduled);
+        self.events.insert(when, event);
         when
     }
 
@@ -330,10 +330,10 @@ impl State {
 
     fn run_soon(&mut self, task: TaskId) {
         let delay_us = self.soon_us();
-        self.plan(delay_us, SimEvent::Run(task));
+        self.schedule(delay_us, SimEvent::Run(task));
     }
 
-    fn plan_woken(&mut self) {
+    fn schedule_woken(&mut self) {
         WOKEN.with_borrow_mut(|woken| {
             for id in woken.drain(..) {
                 if let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.is_due) {
@@ -455,7 +455,7 @@ pub fn spawn<T: 'static>(task: impl Future<Output = T> + 'static) -> JoinHandle<
     let ending = TaskCompletion(Rc::clone(&outcome));
     let work = Box::pin(async move { ending.end(Some(task.await)) });
     let waker = Waker::from(Arc::new(TaskWaker(id)));
-    let task = Task { process: running(), work: Some(work), waker, is_due: true, is_cancelled: false };
+    let task = SimTask { process: running(), work: Some(work), waker, is_due: true, is_cancelled: false };
     let runs_at_once = with(|state| {
         let is_suspended = state.processes.get(&task.process).is_none_or(|process| process.held.is_some());
         state.tasks.insert(id, task);
@@ -480,7 +480,7 @@ struct Sleep {
 impl Sleep {
     fn stop(&mut self, state: &mut State) {
         if let Some(alarm) = self.alarm.take() {
-            state.agenda.remove(&alarm);
+            state.events.remove(&alarm);
         }
     }
 }
@@ -492,7 +492,7 @@ impl Future for Sleep {
         let is_over = with(|state| {
             self.stop(state);
             let left_us = self.until_us.saturating_sub(state.now_us);
-            self.alarm = (left_us > 0).then(|| state.plan(left_us, SimEvent::Wake(cx.waker().clone())));
+            self.alarm = (left_us > 0).then(|| state.schedule(left_us, SimEvent::Wake(cx.waker().clone())));
             self.alarm.is_none()
         });
         if is_over == Some(true) { Poll::Ready(()) } else { Poll::Pending }

@@ -86,11 +86,11 @@ pub(super) struct Network {
     pub faults: Rc<RefCell<Faults>>,
     pub tap: Option<Rc<RefCell<dyn Wiretap>>>,
     next: Id,
-    listeners: BTreeMap<Id, Listener>,
+    listeners: BTreeMap<Id, ListenerState>,
     connections: BTreeMap<Id, Connection>,
 }
 
-struct Listener {
+struct ListenerState {
     address: SocketAddr,
     process: Process,
     /// The sockets that share the port.
@@ -121,7 +121,7 @@ struct End {
     /// Data that this end has sent and the other one has not got yet, with the time of its arrival.
     sent: VecDeque<(u64, Piece)>,
     last_us: u64,
-    /// Whether an arrival is planned.
+    /// Whether an arrival is scheduled.
     is_due: bool,
     /// Bytes from this end that the other process has not read.
     unread: usize,
@@ -216,7 +216,7 @@ pub fn host_at(address: SocketAddr) -> Option<Host> {
     }
 }
 
-fn do_overlap(one: SocketAddr, other: SocketAddr) -> bool {
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
     one.port() == other.port() && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
 }
 
@@ -257,8 +257,8 @@ impl State {
         delay
     }
 
-    fn plan_network(&mut self, delay_us: u64, happening: NetworkEvent) {
-        self.plan(delay_us, super::SimEvent::Network(happening));
+    fn schedule_network(&mut self, delay_us: u64, event: NetworkEvent) {
+        self.schedule(delay_us, super::SimEvent::Network(event));
     }
 
     fn send(&mut self, id: Id, side: usize, piece: Piece) {
@@ -269,12 +269,12 @@ impl State {
         end.sent.push_back((end.last_us, piece));
         let delay_us = end.last_us - self.now_us;
         if !std::mem::replace(&mut end.is_due, true) {
-            self.plan_network(delay_us, NetworkEvent::Arrival(id, side));
+            self.schedule_network(delay_us, NetworkEvent::Arrival(id, side));
         }
     }
 
-    pub(super) fn happen(&mut self, happening: NetworkEvent) {
-        match happening {
+    pub(super) fn handle_network_event(&mut self, event: NetworkEvent) {
+        match event {
             NetworkEvent::Request(id, address, repeats) => self.request_arrives(id, address, repeats),
             NetworkEvent::Arrival(id, side) => self.arrive(id, side),
             NetworkEvent::Probed(id) => self.give_up(id),
@@ -298,15 +298,15 @@ impl State {
         let mut listeners = self.network.listeners.values_mut();
         let listener = listeners.find(|listener| {
             let host = self.processes.get(&listener.process).map(|process| process.host);
-            !listener.is_shut && host == to && do_overlap(listener.address, address)
+            !listener.is_shut && host == to && overlap(listener.address, address)
         });
         if is_lost || listener.as_ref().is_some_and(|listener| listener.backlog.len() >= BACKLOG_MAX) {
             if repeats < RETRANSMITS_MAX {
-                self.plan_network(1_000_000 << repeats, NetworkEvent::Request(id, address, repeats + 1));
+                self.schedule_network(1_000_000 << repeats, NetworkEvent::Request(id, address, repeats + 1));
             }
             return;
         }
-        let answer = match listener {
+        let reply = match listener {
             None if to.is_some_and(|to| self.network.faults.borrow().proxied.contains(&to)) => {
                 self.send(id, 1, Piece::Connected);
                 Piece::End
@@ -321,10 +321,10 @@ impl State {
                 Piece::Connected
             }
         };
-        self.send(id, 1, answer);
+        self.send(id, 1, reply);
     }
 
-    /// Hands over the next piece from this side, if nothing blocks it.
+    /// Delivers the next piece from this side, if nothing blocks it.
     fn arrive(&mut self, id: Id, side: usize) {
         let now_us = self.now_us;
         let Some(Connection { ends, .. }) = self.network.connections.get_mut(&id) else { return };
@@ -336,7 +336,7 @@ impl State {
         if let Some((at, _)) = ends[side].sent.front() {
             let delay_us = at.saturating_sub(now_us);
             ends[side].is_due = true;
-            self.plan_network(delay_us, NetworkEvent::Arrival(id, side));
+            self.schedule_network(delay_us, NetworkEvent::Arrival(id, side));
         }
         let to = self.network.end(id, 1 - side).expect("found above");
         let is_known = to.owner.is_some();
@@ -381,7 +381,7 @@ impl State {
     }
 
     /// Closes everything that a process has opened.
-    pub(super) fn end_sockets(&mut self, process: Process, says_so: bool) {
+    pub(super) fn end_sockets(&mut self, process: Process, closes_connections: bool) {
         let listeners = self.network.listeners.iter().filter(|(_, listener)| listener.process == process);
         for id in listeners.map(|(id, _)| *id).collect::<Vec<Id>>() {
             self.network.listeners.remove(&id);
@@ -391,7 +391,7 @@ impl State {
             (0..2).filter(|side| ends[*side].owner == Some(process)).map(|side| (*id, side))
         });
         for (id, side) in own.collect::<Vec<_>>() {
-            if says_so {
+            if closes_connections {
                 self.close(id, side);
                 continue;
             }
@@ -407,7 +407,7 @@ impl State {
     pub(super) fn faults_changed(&mut self) {
         let faults = Rc::clone(&self.network.faults);
         let faults = faults.borrow();
-        let mut planned = Vec::new();
+        let mut scheduled = Vec::new();
         for (id, Connection { ends, .. }) in &mut self.network.connections {
             let [one, other] = [0, 1].map(|side| ends[side].host);
             let is_silent = faults.is_blocked(one, other) || faults.is_blocked(other, one);
@@ -415,16 +415,16 @@ impl State {
             if (is_silent || is_half)
                 && let Some(gone_after) = ends.iter().find_map(|end| end.gone_after)
             {
-                planned.push((gone_after.as_micros() as u64, NetworkEvent::Probed(*id)));
+                scheduled.push((gone_after.as_micros() as u64, NetworkEvent::Probed(*id)));
             }
             for (side, end) in ends.iter_mut().enumerate() {
                 if !end.sent.is_empty() && !std::mem::replace(&mut end.is_due, true) {
-                    planned.push((self.random.below(1_000_000), NetworkEvent::Arrival(*id, side)));
+                    scheduled.push((self.random.below(1_000_000), NetworkEvent::Arrival(*id, side)));
                 }
             }
         }
-        for (delay_us, happening) in planned {
-            self.plan_network(delay_us, happening);
+        for (delay_us, event) in scheduled {
+            self.schedule_network(delay_us, event);
         }
     }
 
@@ -455,18 +455,18 @@ impl ListeningSocket {
             if !address.ip().is_unspecified() && host_at(address) != Some(host) {
                 return Err(io::ErrorKind::AddrNotAvailable);
             }
-            let is_own = |listener: &&Listener| {
+            let is_own = |listener: &&ListenerState| {
                 state.processes.get(&listener.process).is_some_and(|process| process.host == host)
             };
             let mut others = state.network.listeners.values().filter(is_own).filter(|other| !other.is_shut);
-            if others.any(|other| do_overlap(other.address, address))
+            if others.any(|other| overlap(other.address, address))
                 || state.network.faults.borrow().taken.contains(&(host, address.port()))
             {
                 return Err(io::ErrorKind::AddrInUse);
             }
             state.network.next += 1;
             let listener =
-                Listener { address, process, handles: 1, is_shut: false, backlog: VecDeque::new(), waiting: None };
+                ListenerState { address, process, handles: 1, is_shut: false, backlog: VecDeque::new(), waiting: None };
             state.network.listeners.insert(state.network.next, listener);
             Ok(ListeningSocket(state.network.next))
         });
@@ -516,7 +516,8 @@ impl TcpListener {
         let accepted = poll_fn(|cx| {
             // As on io_uring, a waiting call gets its connection even if the port closes before the task runs.
             let has_waited = std::mem::replace(&mut has_waited, true);
-            let is_usable = |listener: &&mut Listener| !listener.is_shut || has_waited && !listener.backlog.is_empty();
+            let is_usable =
+                |listener: &&mut ListenerState| !listener.is_shut || has_waited && !listener.backlog.is_empty();
             let polled = with(|state| {
                 let Some(listener) = state.network.listeners.get_mut(&self.0.0).filter(is_usable) else {
                     return Poll::Ready(Err(io::ErrorKind::InvalidInput));
@@ -555,7 +556,7 @@ impl TcpStream {
             let ends = [End::new(from, Some(process)), End::new(to, None)];
             state.network.connections.insert(id, Connection { port: address.port(), ends });
             let delay_us = state.packet_us(from, to);
-            state.plan_network(delay_us, NetworkEvent::Request(id, address, 0));
+            state.schedule_network(delay_us, NetworkEvent::Request(id, address, 0));
             TcpStream { id, side: 0 }
         });
         let stream = stream.expect("it has not ended");
@@ -581,9 +582,9 @@ impl TcpStream {
         Closer(self.id, self.side)
     }
 
-    fn poll<T>(&self, look: impl FnOnce(&mut End) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn poll<T>(&self, f: impl FnOnce(&mut End) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         let polled = with(|state| match state.network.end(self.id, self.side) {
-            Some(end) => look(end),
+            Some(end) => f(end),
             None => Poll::Ready(Err(io::ErrorKind::NotConnected.into())),
         });
         polled.unwrap_or(Poll::Pending)

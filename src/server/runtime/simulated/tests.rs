@@ -40,11 +40,11 @@ async fn dial() -> io::Result<TcpStream> {
     TcpStream::connect_timeout(address(1, 7), 5 * SECOND).await
 }
 
-async fn ask(stream: &mut TcpStream) -> io::Result<[u8; 4]> {
+async fn ping(stream: &mut TcpStream) -> io::Result<[u8; 4]> {
     stream.write_all(b"ping").await?;
-    let mut answer = [0; 4];
-    stream.read_exact(&mut answer).await?;
-    Ok(answer)
+    let mut reply = [0; 4];
+    stream.read_exact(&mut reply).await?;
+    Ok(reply)
 }
 
 #[test]
@@ -123,8 +123,8 @@ fn a_cut_delays_bytes_and_lets_attempts_to_connect_time_out() {
             let mut stream = dial().await.expect("it listens");
             cut.borrow_mut().cuts.insert((0, 1));
             let late = dial().await.err().map(|error| error.kind());
-            let answer = ask(&mut stream).await.expect("the cut ends");
-            (answer, late)
+            let reply = ping(&mut stream).await.expect("the cut ends");
+            (reply, late)
         })
     });
     while simulation.next_us().is_some_and(|next| next < begin_us) {
@@ -133,8 +133,8 @@ fn a_cut_delays_bytes_and_lets_attempts_to_connect_time_out() {
     simulation.wait_until(begin_us);
     faults.borrow_mut().cuts.clear();
     simulation.faults_changed();
-    let (answer, late) = simulation.complete(process, waiting).expect("nobody cancels it");
-    assert_eq!((&answer, late), (b"ping", Some(io::ErrorKind::TimedOut)));
+    let (reply, late) = simulation.complete(process, waiting).expect("nobody cancels it");
+    assert_eq!((&reply, late), (b"ping", Some(io::ErrorKind::TimedOut)));
     assert!(simulation.now_us() > begin_us);
 }
 
@@ -147,17 +147,17 @@ fn a_process_that_ends_closes_its_sockets() {
         let mut stream = simulation.complete(process, async {
             runtime::sleep(SECOND).await;
             let mut stream = dial().await.expect("it listens");
-            ask(&mut stream).await.expect("it answers");
+            ping(&mut stream).await.expect("it answers");
             stream
         });
         assert_eq!(simulation.listening(other), [address(1, 7)]);
         simulation.end(other, true);
-        let (asked, dialled) = simulation.complete(process, async move {
-            let asked = ask(&mut stream).await.is_err();
+        let (has_failed, dialled) = simulation.complete(process, async move {
+            let has_failed = ping(&mut stream).await.is_err();
             let dialled = dial().await.err().map(|error| error.kind());
-            (asked, dialled)
+            (has_failed, dialled)
         });
-        assert!(asked, "nobody answers");
+        assert!(has_failed, "nobody answers");
         assert_eq!(dialled, Some(io::ErrorKind::ConnectionRefused));
     }
 }
@@ -195,15 +195,15 @@ fn a_suspended_process_does_nothing() {
         dial().await.expect("it listens")
     });
     simulation.suspend(other);
-    let asking = simulation.run_as(process, || runtime::spawn(async move { ask(&mut stream).await }));
+    let pinging = simulation.run_as(process, || runtime::spawn(async move { ping(&mut stream).await }));
     let until_us = simulation.now_us() + 60_000_000;
     while simulation.next_us().is_some_and(|next| next < until_us) {
         simulation.step();
     }
     simulation.wait_until(until_us);
     simulation.resume(other);
-    let answer = simulation.complete(process, asking).expect("nobody cancels it");
-    assert_eq!(&answer.expect("it goes on"), b"ping");
+    let reply = simulation.complete(process, pinging).expect("nobody cancels it");
+    assert_eq!(&reply.expect("it goes on"), b"ping");
     assert!(simulation.now_us() > until_us);
 }
 

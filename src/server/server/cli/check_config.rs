@@ -89,9 +89,9 @@ pub(super) fn check(
 
 /// Warns if `start` could not write the file that `ZOOPIDFILE` names.
 fn warn_of_pid_file(config: &Config, environment: &Environment, err: &mut dyn io::Write) -> io::Result<()> {
-    let site = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
-    let site = site.ok().filter(|site| site.variables.get("ZOOPIDFILE").is_some());
-    if let Some(Err(error)) = site.as_ref().map(daemon::check_pid_file) {
+    let paths = Outline::read(&config.path).map(|outline| ServerPaths::new(config.path.clone(), outline, environment));
+    let paths = paths.ok().filter(|paths| paths.variables.get("ZOOPIDFILE").is_some());
+    if let Some(Err(error)) = paths.as_ref().map(daemon::check_pid_file) {
         writeln!(err, "WARN `start` will fail: {error}")?;
     }
     Ok(())

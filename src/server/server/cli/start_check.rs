@@ -53,7 +53,7 @@ pub(super) fn check_kerberos(config: &Config) -> Result<(), String> {
 
 /// Checks the ports without which a server exits. Those in `released` count as free.
 fn check_ports(config: &Config, released: &BTreeSet<u16>) -> Result<(), String> {
-    let admin = config.admin_server.as_ref().filter(|admin| admin.asked_for && config.ensemble.is_none());
+    let admin = config.admin_server.as_ref().filter(|admin| admin.is_configured && config.ensemble.is_none());
     let ports = [
         ("clientPort", config.client_addr),
         ("secureClientPort", config.secure_client_addr()),

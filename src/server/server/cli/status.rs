@@ -11,9 +11,9 @@ use crate::config::outline::ClientPort;
 use crate::monitoring::health::{Probe, READY, socket};
 
 /// How long a server may take to accept a connection and to answer. A server that loads its data answers late.
-const ANSWER_WAIT: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest answer that is read; `srvr` has a few hundred bytes.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024;
+const REPLY_BYTES_MAX: u64 = 64 * 1024;
 
 /// Prints the configured port, and the mode of the server that answers there. A TLS port may require a certificate, so
 /// its server is asked at the local socket instead.
@@ -33,9 +33,9 @@ pub(super) fn status(outline: &Outline, console: &mut Console<'_>) -> io::Result
         port.port, port.host, port.tls
     )?;
     if port.tls {
-        return match ask_socket(outline, Probe::Ready) {
-            Ok(answer) => {
-                writeln!(console.out, "Mode: {}", answer.strip_prefix(READY).unwrap_or(&answer))?;
+        return match check_socket(outline, Probe::Ready) {
+            Ok(reply) => {
+                writeln!(console.out, "Mode: {}", reply.strip_prefix(READY).unwrap_or(&reply))?;
                 Ok(EXIT_OK)
             }
             Err(reason) => {
@@ -44,20 +44,20 @@ pub(super) fn status(outline: &Outline, console: &mut Console<'_>) -> io::Result
             }
         };
     }
-    let answer = match ask(&port, "srvr") {
-        Ok(answer) if answer.is_empty() => return status_after_refusal(outline, console),
+    let reply = match send_word(&port, "srvr") {
+        Ok(reply) if reply.is_empty() => return status_after_refusal(outline, console),
         Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => {
             return status_after_refusal(outline, console);
         }
-        answer => answer.unwrap_or_default(),
+        reply => reply.unwrap_or_default(),
     };
-    match answer.lines().find(|line| line.contains("Mode")) {
+    match reply.lines().find(|line| line.contains("Mode")) {
         Some(mode) => {
             writeln!(console.out, "{mode}")?;
             Ok(EXIT_OK)
         }
         None => {
-            let runs = answer.contains("not currently serving");
+            let runs = reply.contains("not currently serving");
             // Scripts search for Apache's line.
             if !runs || !console.is_terminal {
                 writeln!(console.out, "Error contacting service. It is probably not running.")?;
@@ -77,9 +77,9 @@ fn status_after_refusal(outline: &Outline, console: &mut Console<'_>) -> io::Res
         console.err,
         "The client port has closed the connection without an answer: this address may have reached maxClientCnxns."
     )?;
-    match ask_socket(outline, Probe::Ready) {
-        Ok(answer) => {
-            writeln!(console.out, "Mode: {}", answer.strip_prefix(READY).unwrap_or(&answer))?;
+    match check_socket(outline, Probe::Ready) {
+        Ok(reply) => {
+            writeln!(console.out, "Mode: {}", reply.strip_prefix(READY).unwrap_or(&reply))?;
             Ok(EXIT_OK)
         }
         Err(reason) => {
@@ -95,35 +95,35 @@ fn status_after_refusal(outline: &Outline, console: &mut Console<'_>) -> io::Res
 
 /// Prints the state of the server, or the reason for a failed check. Returns the exit code.
 pub(super) fn health(outline: &Outline, probe: Probe, console: &mut Console<'_>) -> io::Result<u8> {
-    let answer = ask_socket(outline, probe);
-    let (code, line) = answer.map_or_else(|reason| (EXIT_FAILURE, reason), |line| (EXIT_OK, line));
+    let reply = check_socket(outline, probe);
+    let (code, line) = reply.map_or_else(|reason| (EXIT_FAILURE, reason), |line| (EXIT_OK, line));
     writeln!(console.out, "{line}")?;
     Ok(code)
 }
 
-fn ask_socket(outline: &Outline, probe: Probe) -> Result<String, String> {
+fn check_socket(outline: &Outline, probe: Probe) -> Result<String, String> {
     let dir = outline.data_dir().ok_or("the configuration has no dataDir")?;
     socket::check(&dir, probe)
 }
 
 /// The answer to a four-letter word, from the first of the host's addresses that accepts.
-pub(super) fn ask(port: &ClientPort, word: &str) -> io::Result<String> {
+pub(super) fn send_word(port: &ClientPort, word: &str) -> io::Result<String> {
     let mut failure = io::ErrorKind::NotFound.into();
     for address in (port.host.as_str(), port.port).to_socket_addrs()? {
-        match ask_address(&address, word) {
-            Ok(answer) => return Ok(answer),
+        match send_word_to(&address, word) {
+            Ok(reply) => return Ok(reply),
             Err(cause) => failure = cause,
         }
     }
     Err(failure)
 }
 
-fn ask_address(address: &SocketAddr, word: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect_timeout(address, ANSWER_WAIT)?;
-    stream.set_read_timeout(Some(ANSWER_WAIT))?;
-    stream.set_write_timeout(Some(ANSWER_WAIT))?;
+fn send_word_to(address: &SocketAddr, word: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(address, REPLY_TIMEOUT)?;
+    stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+    stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
     stream.write_all(word.as_bytes())?;
-    let mut answer = Vec::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
+    let mut reply = Vec::new();
+    stream.take(REPLY_BYTES_MAX).read_to_end(&mut reply)?;
+    Ok(String::from_utf8_lossy(&reply).into_owned())
 }

@@ -87,8 +87,11 @@ fn a_running_server_is_found_after_a_change_of_its_environment_file() {
     assert!(setup.run("stop other.cfg").contains("no zookeeper to stop"));
     setup.check("restart", "Stopping zookeeper ... STOPPED\nStarting zookeeper ... STARTED\nexit 0");
     setup.scratch.write("conf/java.env", "ZOOPIDFILE=$(pid-file)");
-    let said = setup.run("stop");
-    assert!(said.contains("java.env:1: cannot read the value of ZOOPIDFILE") && said.ends_with("exit 1"), "{said}");
+    let output = setup.run("stop");
+    assert!(
+        output.contains("java.env:1: cannot read the value of ZOOPIDFILE") && output.ends_with("exit 1"),
+        "{output}"
+    );
     setup.scratch.write("conf/java.env", "ZOOPIDFILE=$ZOOCFGDIR/pid\nJVMFLAGS=$(flags)");
     assert!(setup.run("restart").starts_with("NOT RESTARTED"));
     setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
@@ -110,8 +113,8 @@ fn restart_and_check_config_find_a_pid_file_that_cannot_be_written() {
     setup.check("start", "Starting zookeeper ... STARTED\nexit 0");
     for file in ["$ZOOCFGDIR/zoo.cfg/pid", "$ZOOCFGDIR"] {
         setup.scratch.write("conf/java.env", &format!("ZOOPIDFILE={file}"));
-        let said = setup.run("restart");
-        assert!(said.starts_with("NOT RESTARTED") && said.contains("cannot write the pid file @/conf"), "{said}");
+        let output = setup.run("restart");
+        assert!(output.starts_with("NOT RESTARTED") && output.contains("cannot write the pid file @/conf"), "{output}");
         assert!(setup.run("check-config").contains("WARN `start` will fail: cannot write the pid file @/conf"));
     }
     setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
@@ -125,8 +128,8 @@ fn restart_finds_a_data_directory_that_another_server_uses() {
     fs::create_dir(&dir).unwrap();
     let lock = fs::File::open(dir).unwrap();
     lock.lock().unwrap();
-    let said = setup.run("restart");
-    assert!(said.starts_with("NOT RESTARTED") && said.contains("@/data/version-2 is in use"), "{said}");
+    let output = setup.run("restart");
+    assert!(output.starts_with("NOT RESTARTED") && output.contains("@/data/version-2 is in use"), "{output}");
     setup.check("stop", "Stopping zookeeper ... STOPPED\nexit 0");
 }
 
@@ -143,8 +146,11 @@ fn a_shared_or_copied_pid_file_stops_no_other_server() {
     let spared = format!("no zookeeper to stop (@/conf/pid names process {pid}, the server of @/conf/zoo.cfg)");
     assert!(setup.run("stop other.cfg").contains(&spared));
     for verb in ["start", "restart"] {
-        let said = setup.run(&format!("{verb} other.cfg"));
-        assert!(said.contains("STARTED\n") && said.contains("the pid is in @/other/zookeeper_server.pid"), "{said}");
+        let output = setup.run(&format!("{verb} other.cfg"));
+        assert!(
+            output.contains("STARTED\n") && output.contains("the pid is in @/other/zookeeper_server.pid"),
+            "{output}"
+        );
     }
     assert!(setup.run("stop other.cfg").contains("STOPPED"));
     setup.check("start", &format!("Starting zookeeper ... already running as process {pid}.\nexit 1"));
@@ -217,15 +223,15 @@ fn status_prints_the_mode() {
     let port = listener.local_addr().unwrap().port();
     let found = format!("Client port found: {port}. Client address: 127.0.0.1. Client SSL: false.\n");
     let setup = Setup::new(&format!("clientPort={port}\nclientPortAddress=127.0.0.1\n"), "");
-    let answers =
+    let replies =
         ["Zxid: 0x0\nMode: standalone\nNode count: 5\n", "This ZooKeeper instance is not currently serving requests\n"];
     let server = std::thread::spawn(move || {
-        for answer in answers {
+        for reply in replies {
             let (mut client, _) = listener.accept().unwrap();
             let mut word = [0; 4];
             client.read_exact(&mut word).unwrap();
             assert_eq!(&word, b"srvr");
-            client.write_all(answer.as_bytes()).unwrap();
+            client.write_all(reply.as_bytes()).unwrap();
         }
         // To close it is not enough, because the new child of another test may still have a copy.
         rustix::net::shutdown(&listener, rustix::net::Shutdown::Read).unwrap();
@@ -265,7 +271,7 @@ fn version_print_cmd_and_start_foreground() {
 #[test]
 fn check_config_prints_the_values_in_effect() {
     let setup = Setup::new("dataDir=@/data\ntickTime=2000\nsnapCount=1\nclientPort=2181\n", "");
-    let said = setup.run("check-config");
+    let output = setup.run("check-config");
     for line in [
         "tickTime = 2000 (@/conf/zoo.cfg:2)",
         "maxSessionTimeout = 40000 (default)",
@@ -274,10 +280,10 @@ fn check_config_prints_the_values_in_effect() {
         "The configuration is valid, 1 warning.",
         "exit 0",
     ] {
-        assert!(said.lines().any(|found| found == line), "{line:?} is missing:\n{said}");
+        assert!(output.lines().any(|found| found == line), "{line:?} is missing:\n{output}");
     }
-    assert!(said.contains("\nplacement: core "), "{said}");
-    let first: Vec<&str> = said.lines().take(4).filter_map(|line| line.split(' ').next()).collect();
+    assert!(output.contains("\nplacement: core "), "{output}");
+    let first: Vec<&str> = output.lines().take(4).filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(first, ["dataDir", "clientPort", "tickTime", "snapCount"], "what differs from the defaults");
 }
 
@@ -288,9 +294,9 @@ fn an_operator_is_warned_of_ports_that_are_open_to_strangers() {
         let servers: String = (1..4).map(|id| format!("server.{id}={host}:{id}:1{id}\n")).collect();
         let setup = Setup::new(&format!("dataDir=@/data\ninitLimit=10\nsyncLimit=5\n{servers}"), "");
         setup.scratch.write("data/myid", "1");
-        let said = setup.run("check-config");
-        assert!(said.ends_with("exit 0"), "{said}");
-        said.contains(warning)
+        let output = setup.run("check-config");
+        assert!(output.ends_with("exit 0"), "{output}");
+        output.contains(warning)
     };
     assert!(warns("10.0.0.1") && !warns("127.0.0.1"));
 }
@@ -302,11 +308,11 @@ fn an_operator_is_warned_of_a_certificate_that_runs_out_and_of_a_key_that_all_ca
     let setup = Setup::new(lines, "");
     setup.scratch.write("key.pem", &fs::read_to_string(key).unwrap());
     let file = setup.scratch.path().join("key.pem");
-    for (mode, is_told) in [(0o644, true), (0o600, false)] {
+    for (mode, is_reported) in [(0o644, true), (0o600, false)] {
         fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
-        let said = setup.run("check-config");
-        assert!(said.contains("WARN The certificate in @/key.pem expired at Jan  1 00:00:00 2021"), "{said}");
-        assert_eq!(said.contains("can read the private key in @/key.pem"), is_told, "{said}");
+        let output = setup.run("check-config");
+        assert!(output.contains("WARN The certificate in @/key.pem expired at Jan  1 00:00:00 2021"), "{output}");
+        assert_eq!(output.contains("can read the private key in @/key.pem"), is_reported, "{output}");
     }
 }
 

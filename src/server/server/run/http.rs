@@ -27,7 +27,7 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
         let routes = Arc::clone(&recorded);
         let place = admin.command_url.clone();
         let handler =
-            Arc::new(move |asked: http::HttpRequest| routes.handle_http(&place, clock.now(), clock.wall(), asked));
+            Arc::new(move |request: http::HttpRequest| routes.handle_http(&place, clock.now(), clock.wall(), request));
         let (addr, socket) = admin_socket(config, admin.addr);
         let place = |port: u16| format!("{}, port {port} and command URL {}", host(&addr), admin.command_url);
         let bound = socket.and_then(|socket| http::Port::new(socket, admin.idle_timeout, handler));
@@ -43,7 +43,7 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
             }
             // The server still starts if the configuration does not ask for the AdminServer. In an ensemble it always
             // does, as with Apache.
-            Err(error) if config.ensemble.is_some() || !admin.asked_for => {
+            Err(error) if config.ensemble.is_some() || !admin.is_configured => {
                 tracing::warn!("Problem starting AdminServer on address {}: {error}", place(admin.addr.port));
             }
             Err(error) => {
@@ -59,8 +59,8 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
     if let Some(metrics) = &config.metrics_port {
         let monitor = Arc::clone(monitor);
         let of_process = metrics.of_process;
-        let tell = move |wanted| monitor.metrics(wanted, of_process);
-        let handler = Arc::new(move |asked: http::HttpRequest| http::HttpResponse::metrics(&asked, &tell));
+        let render = move |wanted| monitor.metrics(wanted, of_process);
+        let handler = Arc::new(move |request: http::HttpRequest| http::HttpResponse::metrics(&request, &render));
         let bound = http_socket(&metrics.addr)
             .and_then(|socket| http::Port::new(socket, METRICS_IDLE, handler))
             .map_err(|source| RunError::Bind { addr: metrics.addr.bind_candidates()[0], source })?;

@@ -89,7 +89,7 @@ pub(super) fn start_shards(
     Ok(MemberEnds { elections, broadcast, login, known, look_up_threads })
 }
 
-/// Tells the probes that the executor of a shard runs. The other shards do so at their ticks.
+/// Reports to the probes that the executor of a shard runs. The other shards do so at their ticks.
 async fn beat_forever(shard: Shard, telemetry: Arc<Telemetry>) {
     loop {
         telemetry.beat(shard);

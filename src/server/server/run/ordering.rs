@@ -91,7 +91,7 @@ impl OrderingThread {
     }
 }
 
-/// Tells the kernel and the allocator what this thread needs.
+/// Sets up the CPU affinity and the allocator for this thread.
 async fn prepare_thread(plan: &Plan, ordering_shard: &OrderingShard) {
     ordering_shard.metrics().register_ordering_thread();
     if !plan.cores_if_busy.is_empty() {
@@ -111,8 +111,10 @@ fn serve_operators(config: &Config, server: &LinkedServer, monitor: &Monitor, cl
     let ordering_shard = Rc::clone(&server.ordering_shard);
     let upkeep = Rc::clone(&server.upkeep);
     let begins = config.clone();
-    let begin_alone = Box::new(move |data_tree| engine::standalone(&begins, data_tree, clock));
-    runtime::spawn(Backups::new(ordering_shard, upkeep, monitor.control.clone(), config.clone(), begin_alone).run());
+    let standalone_engine = Box::new(move |data_tree| engine::standalone(&begins, data_tree, clock));
+    runtime::spawn(
+        Backups::new(ordering_shard, upkeep, monitor.control.clone(), config.clone(), standalone_engine).run(),
+    );
     if let Some(tls) = config.ensemble.as_ref().and_then(|ensemble| ensemble.tls.as_ref()) {
         let source = Arc::clone(&tls.source);
         let names = ["The stores for TLS between servers", "The revocation lists for servers"];

@@ -27,7 +27,7 @@ impl BudgetWakers {
     }
 
     /// Waits until this shard is woken.
-    pub(super) async fn woken(&self, shard: usize) {
+    pub(super) async fn wait(&self, shard: usize) {
         self.0[shard].notified().await;
     }
 }

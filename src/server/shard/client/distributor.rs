@@ -36,7 +36,7 @@ pub struct ShardLoad {
     newest: Mutex<Option<Tree>>,
     /// The last transaction that any client of this server may have seen. See
     /// [`Cnxns::require_zxid`](ringkeeper_core::cnxn::Cnxns::must_see).
-    shown: AtomicI64,
+    visible_zxid: AtomicI64,
     /// Whether the next batch of writes is full. Only the ordering shard changes it.
     batch_is_full: AtomicBool,
     /// See [`Cnxns::has_event_backlog`](ringkeeper_core::cnxn::Cnxns::has_event_backlog). Only the shard changes it.
@@ -44,23 +44,23 @@ pub struct ShardLoad {
 }
 
 impl ShardLoad {
-    /// A client shard without connections. `hears_all`: it gets all commits anyway, because it writes the audit log.
-    pub fn new(hears_all: bool) -> ShardLoad {
-        ShardLoad { dormant_after: AtomicU64::new(if hears_all { AWAKE } else { 0 }), ..ShardLoad::default() }
+    /// A client shard without connections. `gets_all_commits`: it is never dormant, because it writes the audit log.
+    pub fn new(gets_all_commits: bool) -> ShardLoad {
+        ShardLoad { dormant_after: AtomicU64::new(if gets_all_commits { AWAKE } else { 0 }), ..ShardLoad::default() }
     }
 
     /// Call this before clients of any shard see the transaction, and before the server serves another state.
-    pub fn show(&self, zxid: Zxid) {
-        self.shown.store(zxid.0, Ordering::Release);
+    pub fn set_visible_zxid(&self, zxid: Zxid) {
+        self.visible_zxid.store(zxid.0, Ordering::Release);
     }
 
     /// The last transaction that any client of this server may have seen. 0 on the core that orders writes, whose shard
     /// is never behind.
-    pub fn shown(&self) -> Zxid {
-        Zxid(self.shown.load(Ordering::Acquire))
+    pub fn visible_zxid(&self) -> Zxid {
+        Zxid(self.visible_zxid.load(Ordering::Acquire))
     }
 
-    /// Tells whether the next batch of writes is full. Returns whether it was.
+    /// Sets whether the next batch of writes is full. Returns whether it was.
     pub fn set_batch_full(&self, is_full: bool) -> bool {
         let was_full = self.is_batch_full();
         if was_full != is_full {
@@ -93,7 +93,7 @@ impl ShardLoad {
     }
 
     /// The shard has handled another message, and may become dormant. Only the shard calls this.
-    pub fn note_handled(&self, is_dormant: bool) {
+    pub fn record_handled(&self, is_dormant: bool) {
         let handled = self.handled() + 1;
         self.handled.store(handled, Ordering::Relaxed);
         if is_dormant {
@@ -103,18 +103,18 @@ impl ShardLoad {
 
     /// Stores the newest state for a dormant shard that was `sent` so many messages. Returns false if the shard must
     /// get the commit itself.
-    pub fn leave(&self, tree: &Tree, sent: u64) -> bool {
+    pub fn store_if_dormant(&self, tree: &Tree, sent: u64) -> bool {
         let is_dormant = || self.dormant_after.load(Ordering::Acquire) == sent;
         if !is_dormant() {
             return false;
         }
         // A shard that wakes up says so before it takes the lock: either it finds the state, or that is seen here.
         let mut newest = self.newest.lock();
-        let is_left = is_dormant();
-        if is_left {
+        let is_stored = is_dormant();
+        if is_stored {
             *newest = Some(tree.clone());
         }
-        is_left
+        is_stored
     }
 
     /// The shard gets all commits from now on. Returns the newest state that it has missed. Only the shard calls this.
@@ -141,7 +141,7 @@ pub struct Recipient {
     outbox: Option<Rc<Outbox<NewCnxn>>>,
     /// Whether writes are ordered on the same core.
     orders: bool,
-    presence: Arc<ShardLoad>,
+    load: Arc<ShardLoad>,
 }
 
 /// The protocol of a port.
@@ -160,7 +160,7 @@ pub struct NewCnxn {
     /// The protocol of the port.
     pub protocol: Protocol,
     /// Must be kept while the connection is served.
-    pub place: ConnectionGuard,
+    pub guard: ConnectionGuard,
 }
 
 /// Counts a connection for its shard until it is dropped.
@@ -168,9 +168,9 @@ pub struct ConnectionGuard(Arc<ShardLoad>);
 
 impl ConnectionGuard {
     /// For a connection that comes to this shard.
-    pub fn new(presence: &Arc<ShardLoad>) -> ConnectionGuard {
-        presence.cnxns.fetch_add(1, Ordering::Relaxed);
-        ConnectionGuard(Arc::clone(presence))
+    pub fn new(load: &Arc<ShardLoad>) -> ConnectionGuard {
+        load.cnxns.fetch_add(1, Ordering::Relaxed);
+        ConnectionGuard(Arc::clone(load))
     }
 }
 
@@ -182,8 +182,8 @@ impl Drop for ConnectionGuard {
 
 impl Recipient {
     /// `outbox` is `None` for the shard that accepts; `orders`: writes are ordered on the shard's core.
-    pub fn new(outbox: Option<Rc<Outbox<NewCnxn>>>, orders: bool, presence: Arc<ShardLoad>) -> Recipient {
-        Recipient { outbox, orders, presence }
+    pub fn new(outbox: Option<Rc<Outbox<NewCnxn>>>, orders: bool, load: Arc<ShardLoad>) -> Recipient {
+        Recipient { outbox, orders, load }
     }
 }
 
@@ -195,7 +195,7 @@ impl Distributor {
     /// Sends a connection to its shard. Returns it if that is the shard that accepts.
     pub fn send(&self, stream: AcceptedTcpStream, protocol: Protocol) -> Option<NewCnxn> {
         let recipient = self.next();
-        let new_cnxn = NewCnxn { stream, protocol, place: ConnectionGuard::new(&recipient.presence) };
+        let new_cnxn = NewCnxn { stream, protocol, guard: ConnectionGuard::new(&recipient.load) };
         match &recipient.outbox {
             Some(outbox) => outbox.send(new_cnxn),
             None => return Some(new_cnxn),
@@ -206,7 +206,7 @@ impl Distributor {
     /// The shard for the next connection: the one on the core that orders writes, until it has
     /// [`CNXNS_WHERE_ORDERED_MAX`], then the other shard with the fewest connections.
     fn next(&self) -> &Recipient {
-        let count = |recipient: &&Recipient| recipient.presence.cnxns.load(Ordering::Relaxed);
+        let count = |recipient: &&Recipient| recipient.load.cnxns.load(Ordering::Relaxed);
         let ordering = self.0.iter().find(|recipient| recipient.orders);
         let other = self.0.iter().filter(|recipient| !recipient.orders).min_by_key(count);
         match (ordering, other) {
@@ -227,10 +227,9 @@ mod tests {
         let distributor = Distributor::new(
             (0..3).map(|shard| Recipient::new(None, ordering == Some(shard), Arc::default())).collect(),
         );
-        let places: Vec<ConnectionGuard> =
-            (0..cnxns).map(|_| ConnectionGuard::new(&distributor.next().presence)).collect();
-        let counts = distributor.0.iter().map(|recipient| recipient.presence.cnxns.load(Ordering::Relaxed)).collect();
-        drop(places);
+        let guards: Vec<ConnectionGuard> = (0..cnxns).map(|_| ConnectionGuard::new(&distributor.next().load)).collect();
+        let counts = distributor.0.iter().map(|recipient| recipient.load.cnxns.load(Ordering::Relaxed)).collect();
+        drop(guards);
         counts
     }
 
@@ -248,28 +247,28 @@ mod tests {
             Recipient::new(None, true, Arc::default()),
             Recipient::new(None, false, Arc::default()),
         ]);
-        let come = || {
+        let connect = || {
             let recipient = distributor.next();
-            (recipient.orders, ConnectionGuard::new(&recipient.presence))
+            (recipient.orders, ConnectionGuard::new(&recipient.load))
         };
-        let mut cnxns: Vec<(bool, ConnectionGuard)> = (0..17).map(|_| come()).collect();
+        let mut cnxns: Vec<(bool, ConnectionGuard)> = (0..17).map(|_| connect()).collect();
         assert!(cnxns[..16].iter().all(|(orders, _)| *orders) && !cnxns[16].0);
         drop(cnxns.remove(3));
-        assert!(come().0);
+        assert!(connect().0);
     }
 
     #[test]
     fn a_dormant_shard_finds_the_newest_state_later() {
-        let presence = ShardLoad::new(false);
+        let load = ShardLoad::new(false);
         let tree = DataTree::new().tree().clone();
-        assert!(presence.leave(&tree, 0) && presence.take_newest().is_some());
-        assert!(!presence.leave(&tree, 1), "the state would overtake a message");
-        assert!(presence.leave(&tree, 0) && presence.wake().is_some());
-        assert!(!presence.leave(&tree, 0), "it is awake");
-        presence.note_handled(false);
-        assert!(!presence.leave(&tree, 1) && presence.take_newest().is_none());
-        presence.note_handled(true);
-        assert!(presence.leave(&tree, 2));
-        assert!(!ShardLoad::new(true).leave(&tree, 0), "it hears all");
+        assert!(load.store_if_dormant(&tree, 0) && load.take_newest().is_some());
+        assert!(!load.store_if_dormant(&tree, 1), "the state would overtake a message");
+        assert!(load.store_if_dormant(&tree, 0) && load.wake().is_some());
+        assert!(!load.store_if_dormant(&tree, 0), "it is awake");
+        load.record_handled(false);
+        assert!(!load.store_if_dormant(&tree, 1) && load.take_newest().is_none());
+        load.record_handled(true);
+        assert!(load.store_if_dormant(&tree, 2));
+        assert!(!ShardLoad::new(true).store_if_dormant(&tree, 0), "it gets all commits");
     }
 }

@@ -16,7 +16,7 @@ use crate::process::limits::{ConnectionPermit, Handshake};
 use crate::runtime::{self, Semaphore, TcpStream};
 use crate::shard::client::distributor::Protocol;
 use crate::shard::secured::{SecuredStream, Stream};
-use crate::shard::tls_setup::shake_hands;
+use crate::shard::tls_setup::run_handshake;
 
 /// Longer handshakes fail, as in Apache.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
@@ -25,13 +25,13 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 pub struct Security {
     tls: ClientTls,
     view: RefCell<View>,
-    turns: Rc<Semaphore>,
+    permits: Rc<Semaphore>,
 }
 
 impl Security {
     pub fn new(tls: &ClientTls) -> Security {
         let view = RefCell::new(View::new(tls.source.clone()));
-        Security { tls: tls.clone(), view, turns: Rc::new(Semaphore::new(1)) }
+        Security { tls: tls.clone(), view, permits: Rc::new(Semaphore::new(1)) }
     }
 }
 
@@ -50,8 +50,8 @@ impl From<io::Error> for Failure {
 
 impl Security {
     /// Counts a handshake that begins, unless there are too many.
-    pub(super) fn begin(&self, ticket: &ConnectionPermit) -> Option<Handshake> {
-        ticket.begin_handshake(self.tls.handshakes_max)
+    pub(super) fn begin(&self, permit: &ConnectionPermit) -> Option<Handshake> {
+        permit.begin_handshake(self.tls.handshakes_max)
     }
 
     /// Runs the handshake in time, if the client uses TLS. `is_serving` returns whether the server has a role at this
@@ -63,14 +63,14 @@ impl Security {
         protocol: Protocol,
         is_serving: impl Fn() -> bool,
     ) -> Result<Stream, Failure> {
-        let late = async {
+        let timed_out = async {
             runtime::sleep(HANDSHAKE_MAX).await;
             Err(Failure::Reason(format!("it took longer than {HANDSHAKE_MAX:?}")))
         };
-        future::or(self.greet(stream, peer, protocol, is_serving), late).await
+        future::or(self.handshake(stream, peer, protocol, is_serving), timed_out).await
     }
 
-    async fn greet(
+    async fn handshake(
         &self,
         mut stream: TcpStream,
         peer: SocketAddr,
@@ -91,18 +91,18 @@ impl Security {
         }
         let context = self.view.borrow_mut().context().clone();
         let channel = Channel::accept(context.config.clone()).map_err(io_error)?;
-        let (channel, early) = shake_hands(&mut stream, channel, &self.turns).await?;
+        let (channel, early) = run_handshake(&mut stream, channel, &self.permits).await?;
         context.check_resumed(&channel).map_err(|error| Failure::Reason(trust::explain(&error)))?;
         if let Some(revocation) = &self.tls.revocation
-            && let Some(shown) = context.presented_chain(channel.peer_certificates())
+            && let Some(presented) = context.presented_chain(channel.peer_certificates())
         {
-            revocation.check(shown).await.map_err(Failure::Reason)?;
+            revocation.check(presented).await.map_err(Failure::Reason)?;
         }
         let certificate = channel.peer_certificates().and_then(<[_]>::first);
-        if self.tls.checks_address && certificate.is_some_and(|shown| !trust::is_for_client(shown, peer.ip())) {
+        if self.tls.checks_address && certificate.is_some_and(|presented| !trust::is_for_client(presented, peer.ip())) {
             return Err(Failure::Reason("its certificate does not contain its address".to_owned()));
         }
-        let identity = certificate.map_or(Ok(None), |shown| name::identity(shown)).map_err(Failure::Reason)?;
+        let identity = certificate.map_or(Ok(None), |presented| name::identity(presented)).map_err(Failure::Reason)?;
         if let Some(name::Identity { id, former: Some(former) }) = &identity {
             tracing::warn!(
                 "Client {peer} has the x509 identity {id:?}. In ringkeeper 0.3 and on older JDKs it was {former:?}: \

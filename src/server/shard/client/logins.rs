@@ -13,22 +13,22 @@ use crate::runtime;
 use crate::shard::client::ClientShard;
 
 /// Verifies tokens as they arrive. Never returns.
-pub async fn judge(shard: Rc<ClientShard>, keys: Arc<Credential>) {
+pub async fn verify_tokens(shard: Rc<ClientShard>, keys: Arc<Credential>) {
     // Each connection has at most one login at a time.
-    let mut under_way: BTreeMap<CnxnId, Acceptor<Context>> = BTreeMap::new();
+    let mut in_progress: BTreeMap<CnxnId, Acceptor<Context>> = BTreeMap::new();
     loop {
         let Ticket { cnxn, token } = shard.tickets().next().await;
         let new = || Acceptor::new(Context::accept(&keys));
-        let mut acceptor = under_way.remove(&cnxn).unwrap_or_else(new);
+        let mut acceptor = in_progress.remove(&cnxn).unwrap_or_else(new);
         let work = move || {
             let step = acceptor.step(&token);
             (acceptor, step)
         };
         let (acceptor, step) = runtime::blocking(work).await;
         if let Ok(Step::Token(_)) = step {
-            under_way.insert(cnxn, acceptor);
+            in_progress.insert(cnxn, acceptor);
         }
-        under_way.retain(|cnxn, _| shard.cnxns().borrow().is_open(*cnxn));
+        in_progress.retain(|cnxn, _| shard.cnxns().borrow().is_open(*cnxn));
         shard.on_gssapi_step(cnxn, step);
     }
 }

@@ -13,7 +13,7 @@ use crate::shard::secured::Stream;
 /// See the module.
 pub enum ClientStream {
     Socket(Stream),
-    Inner(InProcessClient),
+    InProcess(InProcessClient),
 }
 
 impl ClientStream {
@@ -21,7 +21,7 @@ impl ClientStream {
     pub fn poll_read(&mut self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
         match self {
             ClientStream::Socket(stream) => Pin::new(stream).poll_read(cx, buffer),
-            ClientStream::Inner(client) => match client.read(buffer) {
+            ClientStream::InProcess(client) => match client.read(buffer) {
                 // The client sends nothing more. Replies wake the connection.
                 0 => Poll::Pending,
                 bytes => Poll::Ready(Ok(bytes)),
@@ -43,7 +43,7 @@ impl ClientStream {
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match self {
             ClientStream::Socket(stream) => stream.poll_write_frames(cx, bytes),
-            ClientStream::Inner(client) => Poll::Ready(client.write(bytes)),
+            ClientStream::InProcess(client) => Poll::Ready(client.write(bytes)),
         }
     }
 
@@ -52,7 +52,7 @@ impl ClientStream {
         match self {
             ClientStream::Socket(stream) => stream.close().await,
             // Its client sees the end when this value is dropped.
-            ClientStream::Inner(_) => Ok(()),
+            ClientStream::InProcess(_) => Ok(()),
         }
     }
 }

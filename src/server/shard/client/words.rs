@@ -48,19 +48,19 @@ enum Served {
 
 impl ClientShard {
     /// Takes the words that connections have sent, and answers the quick ones.
-    pub(super) fn take_words(&self) {
-        let texts = self.cnxns.borrow_mut().take_commands();
-        for asked in texts {
-            if asked.word.is_quick() {
-                let text = self.monitor.quick_word(&asked, self.number, &self.cnxns.borrow());
-                self.cnxns.borrow_mut().finish_text(asked.cnxn, text.as_bytes());
+    pub(super) fn handle_words(&self) {
+        let commands = self.cnxns.borrow_mut().take_commands();
+        for command in commands {
+            if command.word.is_quick() {
+                let text = self.monitor.quick_word(&command, self.number, &self.cnxns.borrow());
+                self.cnxns.borrow_mut().finish_text(command.cnxn, text.as_bytes());
             } else {
-                self.ask_slow_word(asked);
+                self.enqueue_slow_word(command);
             }
         }
     }
 
-    fn ask_slow_word(&self, PendingCommand { cnxn, word, .. }: PendingCommand) {
+    fn enqueue_slow_word(&self, PendingCommand { cnxn, word, .. }: PendingCommand) {
         // The reply must include what this caller has seen.
         self.monitor.telemetry.publish(self.number, &self.cnxns.borrow());
         let monitor = Arc::clone(&self.monitor);
@@ -81,12 +81,12 @@ impl ClientShard {
     }
 
     /// Copies the replies of slow words to their connections. Never returns.
-    pub(super) async fn answer_slow_words(self: Rc<Self>) {
+    pub(super) async fn send_slow_replies(self: Rc<Self>) {
         loop {
             self.words.arrived.notified().await;
             while !self.words.callers.borrow().is_empty() {
                 if self.words.serve_some(&mut self.cnxns.borrow_mut()) {
-                    self.hand_on(None);
+                    self.dispatch_output(None);
                     self.rounds.pass().await;
                 } else {
                     runtime::sleep(POLL_INTERVAL).await;

@@ -33,7 +33,7 @@ fn chunk_time(flush: Duration, done_bytes: u64, backlog_bytes: u64) -> Duration 
 }
 
 /// Returns a function to call after each chunk of a snapshot is written or verified. It pauses while the log is busy.
-pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut(snapshot::Progress) {
+pub(super) fn pace_snapshot(metrics: &LogMetrics, pause: impl Fn(Duration)) -> impl FnMut(snapshot::Progress) {
     let mut flushed = metrics.flushed_bytes();
     let mut done_bytes = 0;
     let mut backlog_bytes = 0;
@@ -67,7 +67,7 @@ pub(super) fn leave_disk_to_flushes(metrics: &LogMetrics, pause: impl Fn(Duratio
 /// as much, so the segment is ready before the log needs it. It does not pause while the log is idle.
 ///
 /// Zeros get only the bandwidth that writers leave, so it also pauses while `has_backlog` says that a full batch waits.
-pub(super) fn spread_zeros(
+pub(super) fn pace_zeros(
     metrics: &LogMetrics,
     has_backlog: impl Fn() -> bool,
     pause: impl Fn(Duration),
@@ -108,7 +108,7 @@ mod tests {
         let metrics = LogMetrics::default();
         let pauses = Cell::new(0);
         let grow = || metrics.flushed(1, growth as u64, Duration::ZERO);
-        let mut between = spread_zeros(
+        let mut between = pace_zeros(
             &metrics,
             || false,
             |_| {
@@ -128,7 +128,7 @@ mod tests {
         for length in [0, BACKLOG_PAUSES_MAX - 1, BACKLOG_PAUSES_MAX + 1, 10 * BACKLOG_PAUSES_MAX] {
             let metrics = LogMetrics::default();
             let pauses = Cell::new(0);
-            spread_zeros(&metrics, || pauses.get() < length, |_| pauses.set(pauses.get() + 1))();
+            pace_zeros(&metrics, || pauses.get() < length, |_| pauses.set(pauses.get() + 1))();
             assert_eq!(pauses.get(), length.min(BACKLOG_PAUSES_MAX));
         }
     }
@@ -138,7 +138,7 @@ mod tests {
         let pauses_with = |lagging_pauses: usize| {
             let metrics = LogMetrics::default();
             let pauses = Cell::new(0);
-            let mut after_chunk = leave_disk_to_flushes(&metrics, |_| {
+            let mut after_chunk = pace_snapshot(&metrics, |_| {
                 pauses.set(pauses.get() + 1);
                 metrics.flushed(1, CHUNK_BYTES as u64, Duration::ZERO);
                 metrics.set_log_lagging(pauses.get() < lagging_pauses);
@@ -162,7 +162,7 @@ mod tests {
     fn a_snapshot_does_not_wait_for_an_idle_log() {
         let metrics = LogMetrics::default();
         metrics.flushed(1, 1, Duration::from_secs(1));
-        leave_disk_to_flushes(&metrics, |time| panic!("a pause of {time:?}"))(snapshot::Progress::Written(0));
+        pace_snapshot(&metrics, |time| panic!("a pause of {time:?}"))(snapshot::Progress::Written(0));
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl SegmentFile {
     /// until the kernel or the device has cached them. Returns the number of written bytes.
     ///
     /// Panics if the blocks are not from [`SegmentFile::allocator`], or if more flushes run than [`SegmentFile::open`]
-    /// was told.
+    /// allows.
     pub async fn write_durably(&self, blocks: Blocks, at: u64, force_sync: bool) -> io::Result<usize> {
         match self {
             SegmentFile::Direct(file, explicit) => {

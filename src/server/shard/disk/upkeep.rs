@@ -1,4 +1,4 @@
-//! Carries out the decisions of [`node::upkeep`](ringkeeper_core::node::upkeep): preallocates and recycles segments,
+//! Executes the decisions of [`node::upkeep`](ringkeeper_core::node::upkeep): preallocates and recycles segments,
 //! and writes snapshots. This file has the shared state and starts the tasks. Each job has a submodule.
 
 mod deleted;
@@ -63,9 +63,9 @@ pub struct Upkeep {
     segment_note: Option<Rc<SegmentNote>>,
     /// The prepared snapshot for the next [`Upkeep::replace`].
     prepared: Cell<Option<StagedSnapshot>>,
-    /// Whether the files that the next [`Upkeep::replace`] removes are kept already.
-    is_history_kept: Cell<bool>,
-    /// Whether kept histories may exceed their limits.
+    /// Whether the files that the next [`Upkeep::replace`] removes are archived already.
+    is_archived: Cell<bool>,
+    /// Whether archives may exceed their limits.
     is_expiry_due: Cell<bool>,
     /// Set once the log gets no more transactions.
     is_stopped: Cell<bool>,
@@ -80,8 +80,8 @@ pub struct Upkeep {
     has_time_for_zeros: Arc<AtomicBool>,
     /// Locked to write, remove or replace snapshots. The three locks are taken in this order.
     snapshot_files: FairMutex<()>,
-    /// Locked to create or expire kept histories. That may be slow, so new segments do not wait for it.
-    kept_files: FairMutex<()>,
+    /// Locked to create or expire archives. That may be slow, so new segments do not wait for it.
+    archive_files: FairMutex<()>,
     /// Locked to create, remove or replace segments.
     segment_files: FairMutex<()>,
 }
@@ -117,7 +117,7 @@ impl Upkeep {
                 .filter(|it| it.data_guard)
                 .map(|_| SegmentNote::new(config.data_dirs())),
             prepared: Cell::default(),
-            is_history_kept: Cell::new(false),
+            is_archived: Cell::new(false),
             is_expiry_due: Cell::new(false),
             is_stopped: Cell::new(false),
             removal_pause: REMOVAL_PAUSE_PER_MIB * (settings.segment_bytes >> 20) as u32,
@@ -127,7 +127,7 @@ impl Upkeep {
             released: Notify::default(),
             has_time_for_zeros: Arc::default(),
             snapshot_files: FairMutex::default(),
-            kept_files: FairMutex::default(),
+            archive_files: FairMutex::default(),
             segment_files: FairMutex::default(),
         }
     }
@@ -135,7 +135,7 @@ impl Upkeep {
     /// Opens the prepared segments, and starts the tasks that order writes and keep the files in order. Returns `false`
     /// if the server has failed. `borrowed`: see [`Recovery`](ringkeeper_storage::open::Recovery).
     pub async fn start(self: &Rc<Self>, spares: Vec<SpareSegment>, borrowed: &[PathBuf]) -> bool {
-        if let Err(error) = self.guard_against_apache().await {
+        if let Err(error) = self.block_apache().await {
             tracing::warn!("Apache could start here without the latest writes: {error}. Trying again every second");
         }
         for spare in spares {
@@ -144,16 +144,16 @@ impl Upkeep {
                 return false;
             }
         }
-        self.note_segments(None).await;
-        self.tell_stored();
-        self.depends_on(borrowed);
+        self.record_open_segments(None).await;
+        self.report_stored();
+        self.replace_borrowed(borrowed);
         runtime::spawn(Rc::clone(&self.ordering_shard).run());
         runtime::spawn(Rc::clone(&self.ordering_shard).tick());
         runtime::spawn(Rc::clone(self).keep_segments_ready());
         runtime::spawn(Rc::clone(self).remove_surplus());
         runtime::spawn(Rc::clone(self).purge());
         runtime::spawn(Rc::clone(self).take_snapshots());
-        runtime::spawn(Rc::clone(self).stay_fresh());
+        runtime::spawn(Rc::clone(self).refresh_files());
         runtime::spawn(Rc::clone(self).watch_disk());
         true
     }
@@ -164,10 +164,10 @@ impl Upkeep {
         let mut quiet = QuietChecks::default();
         loop {
             runtime::sleep(DISK_CHECK_INTERVAL).await;
-            self.check_kept(self.stored().snapshot_bytes).await;
+            self.check_archives(self.stored().snapshot_bytes).await;
             // A clean-up job may have removed the file.
-            let _ = self.guard_against_apache().await;
-            self.look_for_deleted().await;
+            let _ = self.block_apache().await;
+            self.replace_deleted().await;
             self.make_room_if_low().await;
             if quiet.is_burst_over(self.ordering_shard.disk().record_bytes()) {
                 self.write_late_zeros().await;
@@ -180,9 +180,9 @@ impl Upkeep {
         self.rules.borrow().stored()
     }
 
-    /// Tells the ensemble's server which part that is.
-    pub fn tell_stored(&self) {
-        if self.ordering_shard.is_of_ensemble() {
+    /// Reports that part to the server of an ensemble.
+    pub fn report_stored(&self) {
+        if self.ordering_shard.is_ensemble_member() {
             self.ordering_shard.handle_events([Event::Stored(self.stored())]);
         }
     }
@@ -200,14 +200,14 @@ impl Upkeep {
     /// Learners get nothing from the log up to this transaction, because it is damaged.
     pub fn mark_log_unreadable(&self, through: Zxid) {
         self.rules.borrow_mut().mark_log_unreadable(through);
-        self.tell_stored();
+        self.report_stored();
     }
 
-    async fn guard_against_apache(&self) -> Result<(), StorageError> {
-        let _nobody_else = self.segment_files.lock().await;
+    async fn block_apache(&self) -> Result<(), StorageError> {
+        let _guard = self.segment_files.lock().await;
         let dir = self.dirs.log.clone();
-        let to_look_at = self.dirs.log.clone();
-        if self.is_stopped.get() || runtime::blocking(move || apache_blocker::is_set(&to_look_at)).await {
+        let dir_to_check = self.dirs.log.clone();
+        if self.is_stopped.get() || runtime::blocking(move || apache_blocker::is_set(&dir_to_check)).await {
             return Ok(());
         }
         runtime::file_io(move || apache_blocker::set(&dir)).await
@@ -289,7 +289,7 @@ mod tests {
             fs::remove_dir_all(&upkeep.dirs.snapshots).unwrap();
             let taking = runtime::spawn(Rc::clone(&upkeep).take_snapshots());
             while upkeep.ordering_shard.metrics().read().snapshot_errors == 0 {
-                upkeep.ordering_shard.safe_some.notify();
+                upkeep.ordering_shard.commit_progress.notify();
                 runtime::sleep(Duration::from_millis(1)).await;
             }
             taking.cancel();

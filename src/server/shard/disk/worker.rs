@@ -1,4 +1,4 @@
-//! Carries out the steps of [`node::disk_work`](ringkeeper_core::node::disk_work).
+//! Executes the steps of [`node::disk_work`](ringkeeper_core::node::disk_work).
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ impl DiskWorker {
                     .map(|(data_tree, differs)| StepResult::Read(Box::new(data_tree), differs)),
                 Step::Cut(zxid, is_own_tail) => self.upkeep.cut(zxid, is_own_tail).await.map(StepResult::Cut),
                 Step::Replace(source) => self.upkeep.replace(source).await.map(|()| StepResult::Written),
-                Step::KeepFiles => self.upkeep.keep_files().await.map(StepResult::Moved),
+                Step::KeepFiles => self.upkeep.archive_history().await.map(StepResult::Moved),
                 Step::SetAside => self.upkeep.set_aside().await.map(StepResult::Moved),
                 Step::Emit(event) => return self.ordering_shard.handle_events([event]),
                 Step::Fail(why) => return self.ordering_shard.fail(why),

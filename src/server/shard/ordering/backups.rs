@@ -43,7 +43,7 @@ pub struct Backups {
     control: Arc<Control>,
     config: Config,
     /// Creates the engine of a standalone server from a state.
-    begin_alone: Box<dyn Fn(DataTree) -> Engine>,
+    standalone_engine: Box<dyn Fn(DataTree) -> Engine>,
 }
 
 impl Backups {
@@ -52,9 +52,9 @@ impl Backups {
         upkeep: Rc<Upkeep>,
         control: Arc<Control>,
         config: Config,
-        begin_alone: Box<dyn Fn(DataTree) -> Engine>,
+        standalone_engine: Box<dyn Fn(DataTree) -> Engine>,
     ) -> Backups {
-        Backups { ordering_shard, upkeep, control, config, begin_alone }
+        Backups { ordering_shard, upkeep, control, config, standalone_engine }
     }
 
     /// Runs one request after the other. Never returns.
@@ -63,13 +63,13 @@ impl Backups {
             // A dropped receiver means that the client has given up.
             match self.control.take_backup_request() {
                 None => runtime::sleep(IDLE_PAUSE).await,
-                Some(BackupRequest::Snapshot(answer)) => drop(answer.send(self.upkeep.snapshot_now().await)),
-                Some(BackupRequest::Restore(data_tree, last, answer)) => {
+                Some(BackupRequest::Snapshot(reply)) => drop(reply.send(self.upkeep.snapshot_now().await)),
+                Some(BackupRequest::Restore(data_tree, last, reply)) => {
                     let restored = self.restore(*data_tree, last).await;
                     if restored.is_err() {
-                        self.upkeep.give_up_prepared().await;
+                        self.upkeep.discard_prepared().await;
                     }
-                    drop(answer.send(restored));
+                    drop(reply.send(restored));
                 }
             }
         }
@@ -80,8 +80,8 @@ impl Backups {
         if last >= last_of(Epoch(Epoch::MAX.0 - 2)) {
             return Err(format!("its last transaction, {last}, is too close to the largest possible zxid"));
         }
-        let is_alone = !self.ordering_shard.is_of_ensemble();
-        let zxid = if is_alone { self.end_alone(last)? } else { self.end_of_epoch(last).await? };
+        let is_standalone = !self.ordering_shard.is_ensemble_member();
+        let zxid = if is_standalone { self.standalone_restore_zxid(last)? } else { self.end_of_epoch(last).await? };
         let types = self.config.extended_types;
         let digests = self.config.digest_enabled;
         let (data_tree, source) = runtime::blocking(move || {
@@ -95,10 +95,10 @@ impl Backups {
         self.upkeep.prepare(source.clone()).await.map_err(|error| error.to_string())?;
         // The kept history begins with this snapshot.
         self.upkeep.snapshot_now().await?;
-        if is_alone {
-            self.replace_alone(data_tree, source).await?;
+        if is_standalone {
+            self.restore_standalone(data_tree, source).await?;
         } else {
-            self.begin_again(data_tree, zxid).await?;
+            self.restore_ensemble(data_tree, zxid).await?;
         }
         tracing::warn!(
             "Restored a backup with transactions up to {last}, as {zxid}. All sessions have ended. The previous state is kept \
@@ -108,20 +108,20 @@ impl Backups {
         Ok(zxid)
     }
 
-    fn end_alone(&self, last: Zxid) -> Result<Zxid, String> {
+    fn standalone_restore_zxid(&self, last: Zxid) -> Result<Zxid, String> {
         let ordering = self.ordering_shard.ordering().borrow();
         let (newest, _) = ordering.safe_state().ok_or("the server serves no clients at the moment")?;
         Ok(last_of(epoch_after(last.max(newest.tree().zxid()))))
     }
 
-    async fn replace_alone(&self, data_tree: DataTree, source: SnapshotSource) -> Result<(), String> {
+    async fn restore_standalone(&self, data_tree: DataTree, source: SnapshotSource) -> Result<(), String> {
         self.ordering_shard.stop_serving();
         loop {
             match self.ordering_shard.shutdown_state() {
                 ShutdownState::Pending => runtime::sleep(PAUSE).await,
                 ShutdownState::Complete(_) => break,
                 ShutdownState::Incomplete => {
-                    self.ordering_shard.serve_again(None);
+                    self.ordering_shard.resume_serving(None);
                     return Err("the last writes did not reach the disk within 5 s".to_owned());
                 }
             }
@@ -129,7 +129,7 @@ impl Backups {
         let dir = self.config.snapshot_dir();
         let next = Epoch(source.tree.zxid().epoch()).next();
         if let Err(error) = runtime::file_io(move || epoch::raise(&dir, next)).await {
-            self.ordering_shard.serve_again(None);
+            self.ordering_shard.resume_serving(None);
             return Err(error.to_string());
         }
         if let Err(error) = self.upkeep.replace(source).await {
@@ -137,13 +137,13 @@ impl Backups {
             self.ordering_shard.fail(format!("the restored state could not replace the data on disk: {error}"));
             return Err(error.to_string());
         }
-        self.ordering_shard.serve_again(Some((self.begin_alone)(data_tree)));
+        self.ordering_shard.resume_serving(Some((self.standalone_engine)(data_tree)));
         Ok(())
     }
 
-    fn peer<T>(&self, look: impl FnOnce(&Peer) -> T) -> T {
+    fn peer<T>(&self, inspect: impl FnOnce(&Peer) -> T) -> T {
         match &self.ordering_shard.ordering().borrow().engine {
-            Engine::Ensemble(peer) => look(peer),
+            Engine::Ensemble(peer) => inspect(peer),
             Engine::Standalone(_) => unreachable!("it is of an ensemble"),
         }
     }
@@ -166,7 +166,7 @@ impl Backups {
         Ok(last_of(epoch))
     }
 
-    async fn begin_again(&self, data_tree: DataTree, zxid: Zxid) -> Result<(), String> {
+    async fn restore_ensemble(&self, data_tree: DataTree, zxid: Zxid) -> Result<(), String> {
         if self.peer(Peer::check_restore).map(last_of) != Ok(zxid) {
             return Err("leadership changed during the restore, and the ensemble keeps its state: try again".to_owned());
         }

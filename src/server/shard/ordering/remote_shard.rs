@@ -48,7 +48,7 @@ impl RemoteShard {
 
     /// Passes on a commit. A dormant shard is woken only if it `is_addressed`.
     pub fn publish(&self, now: Instant, batch: &Arc<CommitBatch>, is_addressed: bool) {
-        if is_addressed || !self.load.leave(&batch.tree, self.sent.get()) {
+        if is_addressed || !self.load.store_if_dormant(&batch.tree, self.sent.get()) {
             self.send(ToClients::Committed(Arc::clone(batch)));
             self.lag.borrow_mut().push(self.sent.get(), now, batch.results.len());
         }

@@ -51,30 +51,32 @@ impl RequestQueue {
     }
 
     /// Adds requests that wait for the next turn.
-    pub fn extend(&self, asks: impl IntoIterator<Item = OrderingRequest>) {
+    pub fn extend(&self, requests: impl IntoIterator<Item = OrderingRequest>) {
         if self.since.get().is_none() {
             self.since.set(Some(runtime::now()));
         }
-        self.waiting.extend(asks);
+        self.waiting.extend(requests);
     }
 
     /// Orders requests at once, if no others wait before them. Not to be called in a turn.
-    pub fn order(&self, asks: vec::Drain<'_, OrderingRequest>) {
+    pub fn order(&self, requests: vec::Drain<'_, OrderingRequest>) {
         if self.waiting.waiting() > 0 {
-            return self.extend(asks);
+            return self.extend(requests);
         }
-        self.order_now(asks);
+        self.order_now(requests);
         self.waiting.notify();
     }
 
-    fn order_now(&self, asks: vec::Drain<'_, OrderingRequest>) {
+    fn order_now(&self, requests: vec::Drain<'_, OrderingRequest>) {
         self.times.set(self.times.get().wrapping_add(1));
         let begin = self.times.get().is_multiple_of(TIMING_SAMPLE_INTERVAL).then(runtime::now);
-        let requests =
-            asks.as_slice().iter().filter(|ask| !matches!(ask, OrderingRequest::Touch(_) | OrderingRequest::Lease(_)));
-        let requests: usize = requests.map(OrderingRequest::requests).sum();
-        self.requests.set(self.requests.get() + requests as u64);
-        self.ordering.borrow_mut().order(self.clock.now(), self.clock.wall(), asks);
+        let counted = requests
+            .as_slice()
+            .iter()
+            .filter(|request| !matches!(request, OrderingRequest::Touch(_) | OrderingRequest::Lease(_)));
+        let count: usize = counted.map(OrderingRequest::requests).sum();
+        self.requests.set(self.requests.get() + count as u64);
+        self.ordering.borrow_mut().order(self.clock.now(), self.clock.wall(), requests);
         if let Some(begin) = begin {
             self.turns.borrow_mut().ordered_in(runtime::now() - begin);
         }
@@ -84,15 +86,15 @@ impl RequestQueue {
     pub(in crate::shard) async fn turn(&self) {
         self.waiting.arrived().await;
         let waited = self.since.take().map_or(Duration::ZERO, |since| runtime::now() - since);
-        let mut asks = self.taken.take();
-        asks.extend(std::iter::from_fn(|| self.waiting.pop()));
-        if !asks.is_empty() {
-            self.order_now(asks.drain(..));
+        let mut requests = self.taken.take();
+        requests.extend(std::iter::from_fn(|| self.waiting.pop()));
+        if !requests.is_empty() {
+            self.order_now(requests.drain(..));
         }
-        self.taken.set(asks);
+        self.taken.set(requests);
         match self.requests.take() {
             0 => {}
-            requests => self.turns.borrow_mut().add(requests, waited),
+            count => self.turns.borrow_mut().add(count, waited),
         }
     }
 }

@@ -26,14 +26,14 @@ const GUARD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shared between the main thread and the ordering shard.
 #[derive(Default)]
 pub struct GracefulShutdown {
-    asked: AtomicBool,
+    requested: AtomicBool,
     done: AtomicBool,
 }
 
 impl GracefulShutdown {
     /// Requests a clean stop.
     pub fn request(&self) {
-        self.asked.store(true, Ordering::Release);
+        self.requested.store(true, Ordering::Release);
     }
 
     /// Whether the process may end.
@@ -43,8 +43,8 @@ impl GracefulShutdown {
 }
 
 /// Waits for the request, and then completes the files.
-pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<OrderingShard>, upkeep: Rc<Upkeep>) {
-    while !closing.asked.load(Ordering::Acquire) {
+pub async fn shut_down_on_request(closing: &GracefulShutdown, ordering_shard: Rc<OrderingShard>, upkeep: Rc<Upkeep>) {
+    while !closing.requested.load(Ordering::Acquire) {
         // A timer of its own would wake an idle server.
         ordering_shard.ticked.notified().await;
     }
@@ -58,7 +58,7 @@ pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<Ord
     };
     match is_complete {
         Some(zxid) => {
-            if !ordering_shard.is_of_ensemble() {
+            if !ordering_shard.is_ensemble_member() {
                 // Clients would wait for answers until the snapshot is written.
                 ordering_shard.stop_serving();
             }
@@ -76,8 +76,8 @@ pub async fn close_when_asked(closing: &GracefulShutdown, ordering_shard: Rc<Ord
     }
     // A disk that hangs must not delay the stop.
     let last_files = async {
-        upkeep.admit_apache().await;
-        upkeep.note_committed().await;
+        upkeep.unblock_apache().await;
+        upkeep.record_committed().await;
     };
     future::or(last_files, runtime::sleep(GUARD_TIMEOUT)).await;
     closing.done.store(true, Ordering::Release);

@@ -29,7 +29,7 @@ use crate::shard::mesh::Notify;
 use crate::shard::quorum::resolver::Resolver;
 use crate::shard::quorum::server_login::{Logins, QuorumAuth};
 use crate::shard::secured::{SecuredStream, Stream};
-use crate::shard::tls_setup::shake_hands;
+use crate::shard::tls_setup::run_handshake;
 
 /// Accepted connections that are still authenticating. Beyond this, the oldest is closed; a normal handshake takes
 /// milliseconds.
@@ -41,20 +41,20 @@ pub struct Admission {
     tls: Option<QuorumTls>,
     names: Rc<Resolver>,
     timeout: Duration,
-    entering: RefCell<VecDeque<Rc<Notify>>>,
+    authenticating: RefCell<VecDeque<Rc<Notify>>>,
     /// One TLS handshake is computed at a time.
-    turns: Rc<Semaphore>,
+    permits: Rc<Semaphore>,
 }
 
 /// The place of a connection in the list of those that are still authenticating.
 struct HandshakeSlot<'a> {
-    entering: &'a RefCell<VecDeque<Rc<Notify>>>,
-    given_up: Rc<Notify>,
+    authenticating: &'a RefCell<VecDeque<Rc<Notify>>>,
+    evicted: Rc<Notify>,
 }
 
 impl Drop for HandshakeSlot<'_> {
     fn drop(&mut self) {
-        self.entering.borrow_mut().retain(|other| !Rc::ptr_eq(other, &self.given_up));
+        self.authenticating.borrow_mut().retain(|other| !Rc::ptr_eq(other, &self.evicted));
     }
 }
 
@@ -69,7 +69,7 @@ impl Admission {
         Admission::new(ensemble, login, names, config.tick_time * ensemble.init_limit)
     }
 
-    /// `patience` is the time limit for a TLS handshake or login.
+    /// `timeout` is the time limit for a TLS handshake or login.
     pub fn new(
         ensemble: &EnsembleConfig,
         login: Option<QuorumAuth>,
@@ -78,7 +78,14 @@ impl Admission {
     ) -> Admission {
         let login = login.map(Logins::new);
         let tls = ensemble.tls.clone();
-        Admission { login, tls, names, timeout, entering: RefCell::default(), turns: Rc::new(Semaphore::new(1)) }
+        Admission {
+            login,
+            tls,
+            names,
+            timeout,
+            authenticating: RefCell::default(),
+            permits: Rc::new(Semaphore::new(1)),
+        }
     }
 
     /// Sets up TLS on an outgoing connection to one of these addresses, if it is configured.
@@ -91,19 +98,19 @@ impl Admission {
         let check = async |channel: &Channel| {
             match channel.peer_certificates().and_then(<[_]>::first) {
                 _ if !tls.checks_names => {}
-                Some(shown) if trust::is_for_server(shown, &ip.to_string()) => {}
-                Some(shown) if addresses.iter().any(|at| trust::is_for_server(shown, at.host.as_str())) => {}
+                Some(presented) if trust::is_for_server(presented, &ip.to_string()) => {}
+                Some(presented) if addresses.iter().any(|at| trust::is_for_server(presented, at.host.as_str())) => {}
                 _ => return Err(wrong_name("its host name")),
             }
             check_revoked(tls, connecting.presented_chain(channel)).await
         };
-        self.in_time(secure(stream, channel, &self.turns, check)).await
+        self.with_timeout(secure(stream, channel, &self.permits, check)).await
     }
 
     /// Sets up TLS on an accepted connection, if it is configured.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<Stream> {
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(stream)) };
-        self.in_turn(async {
+        self.with_slot(async {
             let mut first = [0];
             let silent = async {
                 runtime::sleep(tls.silence_max).await;
@@ -125,7 +132,7 @@ impl Admission {
                 self.check_name(tls, channel, ip)?;
                 check_revoked(tls, context.presented_chain(channel.peer_certificates())).await
             };
-            secure(stream, channel, &self.turns, check).await
+            secure(stream, channel, &self.permits, check).await
         })
         .await
     }
@@ -144,7 +151,7 @@ impl Admission {
     }
 
     /// Whether connecting servers can log in.
-    pub fn asks(&self) -> bool {
+    pub fn accepts_logins(&self) -> bool {
         self.login.is_some()
     }
 
@@ -154,63 +161,63 @@ impl Admission {
     }
 
     /// Whether this server logs in when it connects.
-    pub fn answers(&self) -> bool {
-        self.login.as_ref().is_some_and(Logins::answers)
+    pub fn logs_in(&self) -> bool {
+        self.login.as_ref().is_some_and(Logins::logs_in)
     }
 
     /// Logs in at a server with these addresses. `received` gets the bytes that follow the login.
     pub async fn log_in(&self, stream: &mut Stream, received: &mut BytesMut, addresses: &[HostPort]) -> io::Result<()> {
-        let Some(login) = self.login.as_ref().filter(|login| login.answers()) else { return Ok(()) };
+        let Some(login) = self.login.as_ref().filter(|login| login.logs_in()) else { return Ok(()) };
         // All addresses of a server use the same principal.
         let host = addresses.first().map_or("", |address| address.host.as_str());
-        self.in_time(login.log_in(stream, received, host)).await
+        self.with_timeout(login.log_in(stream, received, host)).await
     }
 
     /// Waits for the login of a connecting server. `received` contains the first bytes of the connection, and then
     /// those that follow the login.
-    pub async fn ask(&self, stream: &mut Stream, received: &mut BytesMut) -> io::Result<()> {
+    pub async fn accept_login(&self, stream: &mut Stream, received: &mut BytesMut) -> io::Result<()> {
         let Some(login) = &self.login else { return Ok(()) };
-        self.in_turn(login.ask(stream, received)).await
+        self.with_slot(login.accept_login(stream, received)).await
     }
 
     /// Runs `work` for an accepted connection. It fails if too many newer connections arrive meanwhile.
-    async fn in_turn<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let place = self.enter();
-        let given_up = async {
-            place.given_up.notified().await;
+    async fn with_slot<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let slot = self.enter();
+        let evicted = async {
+            slot.evicted.notified().await;
             Err(io::Error::other(format!("{HANDSHAKES_MAX} newer connections arrived before it had authenticated")))
         };
-        future::or(given_up, self.in_time(work)).await
+        future::or(evicted, self.with_timeout(work)).await
     }
 
     fn enter(&self) -> HandshakeSlot<'_> {
-        let given_up = Rc::new(Notify::default());
-        let mut entering = self.entering.borrow_mut();
-        entering.push_back(Rc::clone(&given_up));
-        if entering.len() > HANDSHAKES_MAX
-            && let Some(oldest) = entering.pop_front()
+        let evicted = Rc::new(Notify::default());
+        let mut authenticating = self.authenticating.borrow_mut();
+        authenticating.push_back(Rc::clone(&evicted));
+        if authenticating.len() > HANDSHAKES_MAX
+            && let Some(oldest) = authenticating.pop_front()
         {
             oldest.notify();
         }
-        HandshakeSlot { entering: &self.entering, given_up }
+        HandshakeSlot { authenticating: &self.authenticating, evicted }
     }
 
-    async fn in_time<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-        let late = async {
+    async fn with_timeout<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let timed_out = async {
             runtime::sleep(self.timeout).await;
             Err(io::Error::new(
                 io::ErrorKind::TimedOut,
                 format!("the TLS handshake or login took longer than {:?}", self.timeout),
             ))
         };
-        future::or(work, late).await
+        future::or(work, timed_out).await
     }
 }
 
 /// Waits for the revocation check of the certificate, if it is configured.
-async fn check_revoked(tls: &QuorumTls, shown: Option<PresentedChain>) -> io::Result<()> {
-    match (&tls.revocation, shown) {
-        (Some(revocation), Some(shown)) => revocation.check(shown).await.map_err(|why| refused(&why)),
+async fn check_revoked(tls: &QuorumTls, presented: Option<PresentedChain>) -> io::Result<()> {
+    match (&tls.revocation, presented) {
+        (Some(revocation), Some(presented)) => revocation.check(presented).await.map_err(|why| refused(&why)),
         _ => Ok(()),
     }
 }
@@ -234,10 +241,10 @@ fn gone() -> io::Error {
 async fn secure(
     mut stream: TcpStream,
     channel: Channel,
-    turns: &Rc<Semaphore>,
+    permits: &Rc<Semaphore>,
     check: impl AsyncFn(&Channel) -> io::Result<()>,
 ) -> io::Result<Stream> {
-    let (channel, early) = shake_hands(&mut stream, channel, turns).await?;
+    let (channel, early) = run_handshake(&mut stream, channel, permits).await?;
     check(&channel).await?;
     Ok(Stream::Secured(Box::new(SecuredStream::new(stream, channel, early, None))))
 }

@@ -37,7 +37,7 @@ use crate::gossip::Gossip;
 use crate::monitoring::Monitor;
 use crate::runtime::{self, Receiver, Sender};
 use crate::shard::clock::Clock;
-use crate::shard::mesh::{CHANNEL_MESSAGES_MAX, Notify, Outbox, Queue, pump_in};
+use crate::shard::mesh::{CHANNEL_MESSAGES_MAX, Notify, Outbox, Queue, receive_all};
 use crate::telemetry::Telemetry;
 
 /// Received bytes that wait for the ordering shard. Above this, the links are not read.
@@ -46,7 +46,7 @@ const REPORTED_BYTES_MAX: usize = 1 << 20;
 enum ToBroadcast {
     /// The commands of one turn, with their size.
     Commands(Vec<Command>, usize),
-    /// Asks for [`Report::Drained`].
+    /// Requests [`Report::Drained`].
     Drain,
 }
 
@@ -54,8 +54,8 @@ enum ToBroadcast {
 enum Report {
     /// Events, with their size.
     Events(Vec<Event>, usize),
-    NeedsLogNoMore(LearnerLinkId),
-    LogIsUnread(LearnerLinkId, Zxid),
+    UnpinLog(LearnerLinkId),
+    LogUnreadable(LearnerLinkId, Zxid),
     Failed(String),
     /// The links have sent their last messages, or have timed out.
     Drained,
@@ -124,7 +124,7 @@ impl BroadcastShard {
         let names = Rc::new(names);
         let admission = Rc::new(Admission::of_learner_port(config, ensemble, login, Rc::clone(&names)));
         let port = Rc::new(LearnerPort::new(Rc::clone(&links), config, ensemble, names, admission));
-        pump_in(commands, move |message| match message {
+        receive_all(commands, move |message| match message {
             ToBroadcast::Commands(commands, bytes) => {
                 for command in commands {
                     port.execute(command);
@@ -208,11 +208,11 @@ impl LinkOwner for RemoteOwner {
     fn pin_log(&self, _: LearnerLinkId, _: Zxid) {}
 
     fn unpin_log(&self, link: LearnerLinkId) {
-        self.report(Report::NeedsLogNoMore(link));
+        self.report(Report::UnpinLog(link));
     }
 
     fn on_log_unreadable(&self, link: LearnerLinkId, through: Zxid) {
-        self.report(Report::LogIsUnread(link, through));
+        self.report(Report::LogUnreadable(link, through));
     }
 
     fn on_link_opened(&self, link: LearnerLinkId, remote: String) {
@@ -273,8 +273,8 @@ impl BroadcastChannels {
             handled: Queue::default(),
             drained: Notify::default(),
         });
-        let taker = Rc::clone(&remote);
-        runtime::spawn(pump_in(self.reports.connect().await, move |report| taker.take(report)));
+        let receiver = Rc::clone(&remote);
+        runtime::spawn(receive_all(self.reports.connect().await, move |report| receiver.handle_report(report)));
         runtime::spawn(Rc::clone(&remote).release_handled());
         remote
     }
@@ -309,7 +309,7 @@ impl<S: LinkOwner> RemoteBroadcast<S> {
         future::or(self.drained.notified(), runtime::sleep(DRAIN_TIMEOUT)).await;
     }
 
-    fn take(&self, report: Report) {
+    fn handle_report(&self, report: Report) {
         match report {
             Report::Events(events, bytes) => {
                 self.server.handle_events(events);
@@ -319,8 +319,8 @@ impl<S: LinkOwner> RemoteBroadcast<S> {
                     self.backlogs.reported.fetch_sub(bytes, Relaxed);
                 }
             }
-            Report::NeedsLogNoMore(link) => self.server.unpin_log(link),
-            Report::LogIsUnread(link, through) => self.server.on_log_unreadable(link, through),
+            Report::UnpinLog(link) => self.server.unpin_log(link),
+            Report::LogUnreadable(link, through) => self.server.on_log_unreadable(link, through),
             Report::Failed(why) => self.server.fail(why),
             Report::Drained => self.drained.notify(),
         }

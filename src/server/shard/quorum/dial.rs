@@ -74,7 +74,7 @@ pub fn is_closed_early(error: &io::Error) -> bool {
 async fn first_of(attempts: Vec<Attempt>) -> Result<TcpStream, Unreachable> {
     let ends = Rc::new(Queue::default());
     let mut waiting = attempts.into_iter();
-    let mut under_way = 0;
+    let mut in_progress = 0;
     let mut refused = true;
     let mut one_refused = false;
     let mut failures = Vec::new();
@@ -82,9 +82,9 @@ async fn first_of(attempts: Vec<Attempt>) -> Result<TcpStream, Unreachable> {
         if let Some(attempt) = waiting.next() {
             let ends = Rc::clone(&ends);
             runtime::spawn(async move { ends.push(attempt.await) });
-            under_way += 1;
+            in_progress += 1;
         }
-        if under_way == 0 {
+        if in_progress == 0 {
             return Err(Unreachable { refused, why: failures.join("; ") });
         }
         let is_last = waiting.len() == 0;
@@ -99,7 +99,7 @@ async fn first_of(attempts: Vec<Attempt>) -> Result<TcpStream, Unreachable> {
         match future::or(async { Some(ends.next().await) }, timeout).await {
             Some(Ok(stream)) => return Ok(stream),
             Some(Err(failure)) => {
-                under_way -= 1;
+                in_progress -= 1;
                 refused &= failure.refused;
                 one_refused |= failure.refused;
                 failures.push(failure.why);

@@ -215,7 +215,7 @@ impl ElectionDriver {
             leader_timeout_ms: ensemble.leader_timeout.map(|timeout| timeout.as_millis() as u64),
             hang_timeout_ms: ensemble.hang_timeout.as_millis() as u64,
         };
-        let peers = Rc::new(ElectionDriver {
+        let driver = Rc::new(ElectionDriver {
             elections: RefCell::new(Elections::new(settings, &ensemble.view)),
             wires: RefCell::default(),
             admission: Admission::new(ensemble, login, Rc::clone(&names), ensemble.hello_timeout),
@@ -231,8 +231,8 @@ impl ElectionDriver {
             rearm: Notify::default(),
         });
         let wanted = elections::addresses(ensemble.me(), ensemble.listen_on_all_ips);
-        runtime::spawn(Rc::clone(&peers).run(sockets, wanted, events));
-        peers
+        runtime::spawn(Rc::clone(&driver).run(sockets, wanted, events));
+        driver
     }
 
     async fn run(self: Rc<Self>, sockets: Sockets, wanted: BTreeSet<HostPort>, events: Rc<Queue<Event>>) {
@@ -250,7 +250,7 @@ impl ElectionDriver {
         }
         // One of several networks may be down.
         moving_port::follow(&self, wanted);
-        runtime::spawn(Rc::clone(&self).ring());
+        runtime::spawn(Rc::clone(&self).run_timer());
         while !self.has_left() {
             self.handle(events.next().await);
         }
@@ -296,13 +296,13 @@ impl ElectionDriver {
                         tracing::info!("Received connection request from {peer}");
                     }
                     let (link, wire) = self.new_link();
-                    let peers = Rc::clone(&self);
+                    let driver = Rc::clone(&self);
                     keep_alive(&stream);
                     // The hello may have arrived already, and is read at once.
                     self.handle(Event::Port(links::Event::Accepted { link }));
                     self.serve(link, wire, None, async move {
                         let peer = stream.peer_addr();
-                        peers.admission.accept(stream).await.inspect_err(|error| refuse(peer, error))
+                        driver.admission.accept(stream).await.inspect_err(|error| refuse(peer, error))
                     });
                 }
                 Err(error) => {
@@ -314,7 +314,7 @@ impl ElectionDriver {
     }
 
     /// Passes timer events to the elections.
-    async fn ring(self: Rc<Self>) {
+    async fn run_timer(self: Rc<Self>) {
         while !self.has_left() {
             let now = self.clock.now();
             let at = self.elections.borrow().wake_at();
@@ -330,7 +330,7 @@ impl ElectionDriver {
         }
     }
 
-    /// Handles an event, and carries out the resulting actions.
+    /// Handles an event, and executes the resulting actions.
     fn handle(self: &Rc<Self>, event: Event) {
         let mut actions = Vec::new();
         self.elections.borrow_mut().handle(self.clock.now(), event, &mut actions);
@@ -405,20 +405,20 @@ impl ElectionDriver {
         if self.has_left() {
             return;
         }
-        let peers = Rc::clone(self);
+        let driver = Rc::clone(self);
         runtime::spawn(async move {
             let closed = async {
                 wire.closed().await;
                 Err(io::Error::other("closed"))
             };
             let end = match future::or(opening, closed).await {
-                Ok(stream) => ElectionBuffers::hold(&peers, link, &wire, stream, dialled).await,
+                Ok(stream) => ElectionBuffers::run(&driver, link, &wire, stream, dialled).await,
                 Err(error) => Err(error),
             };
-            peers.wires.borrow_mut().remove(&link);
+            driver.wires.borrow_mut().remove(&link);
             if let Err(error) = end {
                 let why = error.to_string();
-                peers.handle(Event::Port(links::Event::Closed { link, why }));
+                driver.handle(Event::Port(links::Event::Closed { link, why }));
             }
         });
     }
@@ -466,22 +466,22 @@ struct ElectionBuffers {
 
 impl ElectionBuffers {
     /// Runs a connection from the hello to its end.
-    async fn hold(
-        peers: &Rc<ElectionDriver>,
+    async fn run(
+        driver: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         mut stream: Stream,
         dialled: Option<Vec<HostPort>>,
     ) -> io::Result<()> {
         let input = Incoming::new(dialled.is_none());
-        let inbox = Rc::clone(&peers.inbox);
-        let mut conversation = ElectionBuffers { input, inbox, ..ElectionBuffers::default() };
+        let inbox = Rc::clone(&driver.inbox);
+        let mut buffers = ElectionBuffers { input, inbox, ..ElectionBuffers::default() };
         let begun = match dialled {
-            None => conversation.welcome(peers, link, wire, &mut stream).await,
-            Some(addresses) => conversation.introduce(peers, wire, &mut stream, &addresses).await,
+            None => buffers.accept_hello(driver, link, wire, &mut stream).await,
+            Some(addresses) => buffers.send_hello(driver, wire, &mut stream, &addresses).await,
         };
         let end = match begun {
-            Ok(()) => poll_fn(|cx| conversation.turn(peers, link, wire, &mut stream, cx)).await,
+            Ok(()) => poll_fn(|cx| buffers.turn(driver, link, wire, &mut stream, cx)).await,
             Err(error) => Err(error),
         };
         drop(stream.tcp().shutdown(std::net::Shutdown::Write).await);
@@ -489,14 +489,14 @@ impl ElectionBuffers {
     }
 
     /// Sends the hello, and logs in if configured. Other output waits.
-    async fn introduce(
+    async fn send_hello(
         &mut self,
-        peers: &ElectionDriver,
+        driver: &ElectionDriver,
         wire: &Wire,
         stream: &mut Stream,
         addresses: &[HostPort],
     ) -> io::Result<()> {
-        if !peers.admission.answers() {
+        if !driver.admission.logs_in() {
             return Ok(());
         }
         let hello = wire.hello().await;
@@ -504,26 +504,26 @@ impl ElectionBuffers {
             return Ok(());
         }
         stream.write_all(&hello).await?;
-        peers.admission.log_in(stream, &mut self.input.bytes, addresses).await
+        driver.admission.log_in(stream, &mut self.input.bytes, addresses).await
     }
 
     /// Reads the hello of a connecting server, and authenticates it if configured.
-    async fn welcome(
+    async fn accept_hello(
         &mut self,
-        peers: &Rc<ElectionDriver>,
+        driver: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         stream: &mut Stream,
     ) -> io::Result<()> {
-        let admission = &peers.admission;
-        if !admission.asks() {
+        let admission = &driver.admission;
+        if !admission.accepts_logins() {
             return Ok(());
         }
         let peer = stream.tcp().peer_addr();
         let read_hello = async {
             let hello = self.receive_hello(link, stream).await?;
             if admission.is_strict() {
-                admission.ask(stream, &mut self.input.bytes).await.inspect_err(|error| refuse(peer, error))?;
+                admission.accept_login(stream, &mut self.input.bytes).await.inspect_err(|error| refuse(peer, error))?;
             }
             Ok::<_, io::Error>(Some(hello))
         };
@@ -532,10 +532,10 @@ impl ElectionBuffers {
             Ok(None)
         };
         let Some(hello) = future::or(closed, read_hello).await? else { return Ok(()) };
-        peers.handle(Event::Port(hello));
+        driver.handle(Event::Port(hello));
         if !admission.is_strict() {
             // A server that does not log in may wait for our first message, which is only sent once that is clear.
-            admission.ask(stream, &mut self.input.bytes).await?;
+            admission.accept_login(stream, &mut self.input.bytes).await?;
         }
         Ok(())
     }
@@ -557,7 +557,7 @@ impl ElectionBuffers {
     /// the connection.
     fn turn(
         &mut self,
-        peers: &Rc<ElectionDriver>,
+        driver: &Rc<ElectionDriver>,
         link: ElectionLinkId,
         wire: &Wire,
         stream: &mut Stream,
@@ -571,12 +571,12 @@ impl ElectionBuffers {
                 return Poll::Ready(Ok(()));
             }
             if let ElectionSendResult::All = written {
-                peers.handle(Event::Port(links::Event::Written { link }));
+                driver.handle(Event::Port(links::Event::Written { link }));
                 continue;
             }
             for _ in 0..FRAMES_PER_TURN_MAX {
                 match self.input.next_event(link).map_err(malformed)? {
-                    Some(event) => peers.handle(Event::Port(event)),
+                    Some(event) => driver.handle(Event::Port(event)),
                     None if self.read(stream, cx)?.is_pending() => {
                         // The last messages may have produced output.
                         if wire.closing.get() || !wire.output.borrow().is_empty() {

@@ -18,7 +18,7 @@ use super::resolver::Resolver;
 use crate::config::EnsembleConfig;
 use crate::runtime::{self, Receiver, Sender};
 use crate::shard::clock::Clock;
-use crate::shard::mesh::{CHANNEL_MESSAGES_MAX, Outbox, Queue, pump_in};
+use crate::shard::mesh::{CHANNEL_MESSAGES_MAX, Outbox, Queue, receive_all};
 
 /// How often the ordering shard reports that it runs, within the time after which it counts as hung.
 const PROGRESS_REPORTS: u32 = 4;
@@ -57,7 +57,7 @@ impl ElectionShard {
         let reports = Rc::new(Queue::default());
         let received = Rc::clone(&events);
         let reported = Rc::clone(&reports);
-        runtime::spawn(pump_in(receiver, move |event| received.push(event)));
+        runtime::spawn(receive_all(receiver, move |event| received.push(event)));
         runtime::spawn(async move { while sender.send(reported.next().await).await {} });
         ElectionDriver::start(ensemble, reconfig_enabled, self.port, events, reports, Rc::new(names), clock)
     }
@@ -67,7 +67,7 @@ impl ElectionChannels {
     /// Connects the ordering shard, whose executor this is. `take` gets the reports. Returns the outbox for events.
     pub async fn connect(self, take: impl FnMut(Report) + 'static) -> Rc<Outbox<Event>> {
         let events = Rc::new(Outbox::new(self.events.connect().await));
-        runtime::spawn(pump_in(self.reports.connect().await, take));
+        runtime::spawn(receive_all(self.reports.connect().await, take));
         runtime::spawn(Rc::clone(&events).deliver());
         events
     }

@@ -55,7 +55,7 @@ impl<S: LinkOwner> LeaderDialer<S> {
             let begun = runtime::now();
             let took_ms = || (runtime::now() - begun).as_millis() as u64;
             let retry = match dial(&self.names, addresses.clone(), Duration::from_millis(dialling.ms_max())).await {
-                Ok(stream) => match self.introduce(stream, &addresses).await {
+                Ok(stream) => match self.authenticate(stream, &addresses).await {
                     Ok((stream, received)) => {
                         break Event::LeaderConnected(self.links.begin(stream, received, PACKET_BYTES_MAX));
                     }
@@ -79,7 +79,7 @@ impl<S: LinkOwner> LeaderDialer<S> {
     }
 
     /// Sets up TLS and logs in on an outgoing connection, if configured. Also returns the bytes that follow the login.
-    async fn introduce(&self, stream: TcpStream, addresses: &[HostPort]) -> io::Result<(Stream, BytesMut)> {
+    async fn authenticate(&self, stream: TcpStream, addresses: &[HostPort]) -> io::Result<(Stream, BytesMut)> {
         let mut stream = self.admission.connect(stream, addresses).await?;
         let mut received = BytesMut::new();
         self.admission.log_in(&mut stream, &mut received, addresses).await?;

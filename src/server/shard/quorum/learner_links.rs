@@ -110,14 +110,14 @@ impl Link {
 /// Why sending over a link has ended.
 enum SendError {
     /// It is broken or closed. The receiving side reports the reason.
-    Gone,
+    Closed,
     /// The log up to this transaction could not be read.
-    Unread(Zxid, String),
+    Unreadable(Zxid, String),
 }
 
 impl From<io::Error> for SendError {
     fn from(_: io::Error) -> SendError {
-        SendError::Gone
+        SendError::Closed
     }
 }
 
@@ -139,12 +139,12 @@ impl<S: LinkOwner> LearnerLinks<S> {
             ids,
             sending: Cell::new(0),
         });
-        runtime::spawn(Rc::clone(&links).tell_queues());
+        runtime::spawn(Rc::clone(&links).report_queues());
         links
     }
 
     /// Reports the queued data of each link for monitoring. Never returns.
-    async fn tell_queues(self: Rc<Self>) {
+    async fn report_queues(self: Rc<Self>) {
         loop {
             runtime::sleep(QUEUES_PAUSE).await;
             for (link, found) in self.links.borrow().iter() {
@@ -253,7 +253,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
         let links = Rc::clone(self);
         self.sending.set(self.sending.get() + 1);
         runtime::spawn(async move {
-            if let Err(SendError::Unread(through, why)) = write_all(id, link, stream, &links).await {
+            if let Err(SendError::Unreadable(through, why)) = write_all(id, link, stream, &links).await {
                 links.on_log_unreadable(id, through, &why);
             }
             links.sending.set(links.sending.get() - 1);
@@ -318,7 +318,7 @@ impl<S: LinkOwner> LearnerLinks<S> {
                 return error;
             }
             if incoming.is_in_snapshot() {
-                transfer.gets_on();
+                transfer.report_progress();
             }
         }
     }
@@ -328,18 +328,18 @@ impl<S: LinkOwner> LearnerLinks<S> {
 struct Transfer<'a, S> {
     server: &'a Rc<S>,
     link: LearnerLinkId,
-    told: Instant,
+    reported_at: Instant,
 }
 
 impl<S: LinkOwner> Transfer<'_, S> {
     fn new(server: &Rc<S>, link: LearnerLinkId) -> Transfer<'_, S> {
-        Transfer { server, link, told: runtime::now() }
+        Transfer { server, link, reported_at: runtime::now() }
     }
 
     /// Reports progress after each piece.
-    fn gets_on(&mut self) {
-        if runtime::now() - self.told >= PROGRESS_PAUSE {
-            self.told = runtime::now();
+    fn report_progress(&mut self) {
+        if runtime::now() - self.reported_at >= PROGRESS_PAUSE {
+            self.reported_at = runtime::now();
             self.server.handle_events([Event::Progress(self.link)]);
         }
     }
@@ -393,7 +393,7 @@ async fn write_all<S: LinkOwner>(
                 link.sent(&bytes);
                 for piece in bytes.chunks(CHUNK_BYTES) {
                     stream.write_all(piece).await?;
-                    transfer.gets_on();
+                    transfer.report_progress();
                 }
             }
             None => {}
@@ -420,12 +420,12 @@ async fn send_snapshot<S: LinkOwner>(
             return Ok(());
         }
         stream.write_all(&chunk).await?;
-        transfer.gets_on();
+        transfer.report_progress();
         (encoder, chunk) = runtime::computing(move || encode(encoder, chunk)).await;
     }
     // Later messages must not arrive in the middle of the snapshot.
     stream.close().await;
-    Err(SendError::Gone)
+    Err(SendError::Closed)
 }
 
 /// Sends transactions from memory in pieces. Other tasks have their turn after each.
@@ -448,7 +448,7 @@ async fn send_committed<S: LinkOwner>(
         for piece in link.adapt(&packets).chunks(CHUNK_BYTES) {
             stream.write_all(piece).await?;
             rounds.pass().await;
-            transfer.gets_on();
+            transfer.report_progress();
         }
     }
     Ok(())
@@ -463,12 +463,12 @@ async fn send_log<S: LinkOwner>(
     mut transfer: Transfer<'_, S>,
 ) -> Result<(), SendError> {
     let StoredDiff { packet, after, through, .. } = diff;
-    let unread = |error: StorageError| match link.ended.get() {
-        true => SendError::Gone,
-        false => SendError::Unread(through, error.to_string()),
+    let unreadable = |error: StorageError| match link.ended.get() {
+        true => SendError::Closed,
+        false => SendError::Unreadable(through, error.to_string()),
     };
     let dir = log_dir.to_owned();
-    let mut catch_up = runtime::blocking(move || CatchUp::open(&dir, after, through)).await.map_err(unread)?;
+    let mut catch_up = runtime::blocking(move || CatchUp::open(&dir, after, through)).await.map_err(unreadable)?;
     stream.write_all(&packet).await?;
     let mut piece = Vec::with_capacity(2 * PIECE_BYTES);
     let mut more = true;
@@ -481,8 +481,8 @@ async fn send_log<S: LinkOwner>(
         let result;
         (catch_up, piece, result) = runtime::blocking(read).await;
         stream.write_all(&link.adapt(&piece)).await?;
-        transfer.gets_on();
-        more = result.map_err(unread)?;
+        transfer.report_progress();
+        more = result.map_err(unreadable)?;
     }
-    if more { Err(SendError::Gone) } else { Ok(()) }
+    if more { Err(SendError::Closed) } else { Ok(()) }
 }

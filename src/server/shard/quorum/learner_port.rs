@@ -25,7 +25,7 @@ use crate::shard::quorum::link_owner::LinkOwner;
 use crate::shard::quorum::resolver::Resolver;
 use crate::shard::secured::Stream;
 
-/// What the ordering shard asks of the learner port and its links.
+/// A command of the ordering shard to the learner port and its links.
 pub enum Command {
     Send(LearnerLinkId, Outgoing),
     Close(LearnerLinkId, String),
@@ -118,17 +118,17 @@ impl<S: LinkOwner> LearnerPort<S> {
     }
 
     /// Authenticates a learner, if configured.
-    async fn ask(&self, stream: TcpStream) -> io::Result<(Stream, BytesMut)> {
+    async fn authenticate(&self, stream: TcpStream) -> io::Result<(Stream, BytesMut)> {
         let mut stream = self.admission.accept(stream).await?;
         let mut received = BytesMut::new();
-        self.admission.ask(&mut stream, &mut received).await?;
+        self.admission.accept_login(&mut stream, &mut received).await?;
         Ok((stream, received))
     }
 
     /// Authenticates the connection of a learner, and begins its link.
     async fn admit(self: Rc<Self>, stream: TcpStream, port: Rc<Port>) {
         let peer = stream.peer_addr().map_or_else(|error| error.to_string(), |addr| addr.to_string());
-        match self.ask(stream).await {
+        match self.authenticate(stream).await {
             _ if port.is_closed() => {}
             Ok((stream, received)) => {
                 let link = self.links.begin(stream, received, self.packet_bytes_max);

@@ -135,11 +135,11 @@ impl Resolver {
             }
             true
         };
-        let late = async {
+        let timed_out = async {
             runtime::sleep(LOOKUP_TIMEOUT).await;
             false
         };
-        future::or(compare, late).await
+        future::or(compare, timed_out).await
     }
 
     /// The pending lookup of a host, or a new one. It continues without waiting tasks, for the next attempt.
@@ -177,7 +177,7 @@ impl Resolver {
     }
 
     /// Looks up the servers of a configuration in advance, in case the name server fails later.
-    pub async fn get_to_know(self: Rc<Self>, config: Arc<QuorumVerifier>) {
+    pub async fn resolve_in_advance(self: Rc<Self>, config: Arc<QuorumVerifier>) {
         self.known.lock().config = Some(Arc::clone(&config));
         for address in config.members().flat_map(|member| &member.addresses) {
             drop(self.look_up(&address.quorum()).await);

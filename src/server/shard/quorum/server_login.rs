@@ -71,32 +71,32 @@ impl Logins {
     }
 
     /// Whether this server logs in when it connects.
-    pub fn answers(&self) -> bool {
+    pub fn logs_in(&self) -> bool {
         self.login.settings.account.is_some()
     }
 
     /// Logs in at the server on `host`. `received` gets the bytes that follow the login.
     pub async fn log_in(&self, stream: &mut Stream, received: &mut BytesMut, host: &str) -> io::Result<()> {
         let QuorumAuth { settings, library, .. } = &self.login;
-        let means = match (&settings.account, library) {
+        let input = match (&settings.account, library) {
             (Some(Account::Tickets { own, service }), Some(library)) => {
                 let target = Target::Principal(own.name_of(&kerberos::service_at(service, host)));
                 MechanismInput::Kerberos(Box::new(Context::initiate(library, own.clone(), target)))
             }
             _ => MechanismInput::Random(runtime::random()),
         };
-        converse(Exchange::connect(Arc::clone(settings), means), &self.connecting, stream, received).await
+        run_exchange(Exchange::connect(Arc::clone(settings), input), &self.connecting, stream, received).await
     }
 
     /// Waits for the login of a connecting server. `received` contains the first bytes of the connection, and then
     /// those that follow the login.
-    pub async fn ask(&self, stream: &mut Stream, received: &mut BytesMut) -> io::Result<()> {
-        let means = match &self.login.keys {
+    pub async fn accept_login(&self, stream: &mut Stream, received: &mut BytesMut) -> io::Result<()> {
+        let input = match &self.login.keys {
             Some(keys) => MechanismInput::Kerberos(Box::new(Context::accept(keys))),
             None => MechanismInput::Random(runtime::random()),
         };
-        let exchange = Exchange::accept(Arc::clone(&self.login.settings), means);
-        converse(exchange, &self.accepting, stream, received).await
+        let exchange = Exchange::accept(Arc::clone(&self.login.settings), input);
+        run_exchange(exchange, &self.accepting, stream, received).await
     }
 }
 
@@ -128,7 +128,7 @@ async fn advance(
 }
 
 /// Moves the bytes of a login until it is complete.
-async fn converse(
+async fn run_exchange(
     mut exchange: Exchange,
     permits: &Rc<Semaphore>,
     stream: &mut Stream,

@@ -67,9 +67,9 @@ pub(super) fn terminate(pid: Pid) -> io::Result<()> {
         Err(Errno::SRCH) => return Ok(()),
         sent => sent?,
     }
-    let told = Instant::now();
+    let signalled_at = Instant::now();
     while !has_exited(pid) {
-        if told.elapsed() >= STOP_TIMEOUT {
+        if signalled_at.elapsed() >= STOP_TIMEOUT {
             let what = format!("still running after {} s", STOP_TIMEOUT.as_secs());
             return Err(io::Error::new(io::ErrorKind::TimedOut, what));
         }

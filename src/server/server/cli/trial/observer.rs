@@ -89,7 +89,7 @@ pub(super) fn observe(
     // Otherwise it would keep the old content of each znode that changes.
     drop(tree);
     let began = Instant::now();
-    let mut told = began;
+    let mut reported_at = began;
     let mut seen = Observation::default();
     let mut mismatches_before = 0;
     while seen.stopped.is_none() && !observer.is_interrupted() {
@@ -114,8 +114,8 @@ pub(super) fn observe(
             }
         }
         seen.stopped = observer.measure(&mut seen).err();
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
+        if reported_at.elapsed() >= PROGRESS_INTERVAL {
+            reported_at = Instant::now();
             let _ = writeln!(remarks, "{} so far.", counted(seen.traffic.transactions, "transaction"));
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct Report {
     notes: Vec<String>,
     pub(super) not_checked: Vec<String>,
     config: String,
-    /// Of the members that told theirs.
+    /// Of the members that reported theirs.
     versions: Vec<String>,
     /// `None` unless the observer has joined.
     observed: Option<Observed>,

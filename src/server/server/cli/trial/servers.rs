@@ -42,7 +42,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// Looks at the processes of this machine. Asks the other members at the client port and the AdminServer's port
+    /// Looks at the processes of this machine. Queries the other members at the client port and the AdminServer's port
     /// that `config` names.
     pub(super) fn survey(
         path: &Path,
@@ -75,11 +75,11 @@ impl Servers {
         }
         let others: Vec<&Member> = members.members().filter(|member| !seen.contains(&member.id)).collect();
         // In parallel, because a firewall may let each request wait.
-        let answers: Vec<_> = std::thread::scope(|scope| {
-            let asked: Vec<_> = others.iter().map(|member| scope.spawn(|| ask(member, config))).collect();
-            asked.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
+        let replies: Vec<_> = std::thread::scope(|scope| {
+            let threads: Vec<_> = others.iter().map(|member| scope.spawn(|| query_member(member, config))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
         });
-        for (member, (version, properties)) in others.iter().zip(answers) {
+        for (member, (version, properties)) in others.iter().zip(replies) {
             servers.versions.extend(version);
             servers.client_ports.extend(client_port(member, config).map(|port| (member.id, port)));
             let Some(properties) = properties else {
@@ -124,7 +124,7 @@ impl Servers {
             let found = (address.host.as_str().trim_matches(['[', ']']), address.election_port).to_socket_addrs();
             found.into_iter().flatten().any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
         };
-        let hangs = |port| status::ask(port, "srvr").is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        let hangs = |port| status::send_word(port, "srvr").is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
         let is_absent = |member: &&Member| {
             !member.addresses.iter().any(accepts) || self.client_ports.get(&member.id).is_some_and(hangs)
         };
@@ -149,8 +149,8 @@ fn are_same(one: &QuorumVerifier, other: &QuorumVerifier) -> bool {
     one.members().filter(|member| member.votes()).all(is_in_other)
 }
 
-/// The version and the system properties of a member on another machine, as far as it tells them.
-fn ask(member: &Member, config: Option<&Config>) -> (Option<String>, Option<SystemProperties>) {
+/// The version and the system properties of a member on another machine, as far as it reports them.
+fn query_member(member: &Member, config: Option<&Config>) -> (Option<String>, Option<SystemProperties>) {
     let admin = host_of(member).zip(config.and_then(|config| config.admin_server.as_ref()));
     (client_port(member, config).as_ref().and_then(version), admin.and_then(|(host, admin)| properties(host, admin)))
 }
@@ -165,8 +165,8 @@ fn client_port(member: &Member, config: Option<&Config>) -> Option<ClientPort> {
 }
 
 fn version(port: &ClientPort) -> Option<String> {
-    let answer = status::ask(port, "srvr").ok()?;
-    let version = answer.strip_prefix("Zookeeper version: ")?;
+    let reply = status::send_word(port, "srvr").ok()?;
+    let version = reply.strip_prefix("Zookeeper version: ")?;
     Some(version.chars().take_while(|c| c.is_ascii_digit() || *c == '.').collect())
 }
 

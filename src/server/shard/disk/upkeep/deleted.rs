@@ -12,8 +12,8 @@ use crate::runtime;
 impl Upkeep {
     /// The transactions of deleted log files are still in memory. So takes a snapshot of them, and continues the log in
     /// new files. Also notes the free space.
-    pub(super) async fn look_for_deleted(&self) {
-        let alone = self.segment_files.lock().await;
+    pub(super) async fn replace_deleted(&self) {
+        let guard = self.segment_files.lock().await;
         let mut in_use: BTreeMap<u64, Option<Arc<File>>> =
             self.rules.borrow().needed_segments().map(|sequence| (sequence, None)).collect();
         in_use.extend(self.ordering_shard.disk().open_segments().into_iter().map(|(open, file)| (open, Some(file))));
@@ -23,8 +23,8 @@ impl Upkeep {
         }
         in_use.retain(|sequence, _| !self.deleted.borrow().contains(sequence));
         let dir = self.dirs.log.clone();
-        let look = move || (segments::deleted(&dir, &in_use), segments::free_bytes(&dir));
-        let (deleted, free_bytes) = runtime::blocking(look).await;
+        let inspect = move || (segments::deleted(&dir, &in_use), segments::free_bytes(&dir));
+        let (deleted, free_bytes) = runtime::blocking(inspect).await;
         self.rules.borrow_mut().set_free_bytes(free_bytes);
         if deleted.is_empty() {
             return;
@@ -41,7 +41,7 @@ impl Upkeep {
             self.ordering_shard.disk().close(sequence).await;
         }
         self.deleted.borrow_mut().extend(deleted);
-        drop(alone);
+        drop(guard);
         self.ordering_shard.segment_wanted.notify();
         self.request_snapshot();
     }

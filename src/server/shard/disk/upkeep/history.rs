@@ -18,13 +18,13 @@ impl Upkeep {
     pub async fn cut(&self, zxid: Zxid, is_own_tail: bool) -> Result<bool, StorageError> {
         // Otherwise a running snapshot cannot have later transactions, and the wait for it would depend on the tree.
         if !is_own_tail {
-            let _nobody_else = self.lock_files().await;
+            let _guard = self.lock_files().await;
             let dirs = self.dirs.clone();
             if !runtime::blocking(move || truncate::is_only_in_segments(&dirs, zxid)).await? {
                 return Ok(false);
             }
         }
-        let _nobody_else = self.lock_log().await;
+        let _guard = self.lock_log().await;
         self.note_filled().await;
         let dirs = self.dirs.clone();
         let Some(cut) = runtime::file_io(move || truncate::cut(&dirs, zxid, salt)).await? else { return Ok(false) };
@@ -37,7 +37,7 @@ impl Upkeep {
     /// Reads the state back from disk, up to a transaction if one is given. Returns also whether it differs from the
     /// digests in the log. Locks the files, because reading removes unfinished snapshots.
     pub async fn read_back(&self, until: Option<Zxid>) -> Result<(DataTree, bool), StorageError> {
-        let _nobody_else = self.lock_files().await;
+        let _guard = self.lock_files().await;
         let dirs = self.dirs.clone();
         let trust_empty = self.trust_empty;
         let options = open::Options { until, ignores_digests: true, trust_empty, ..open::Options::default() };
@@ -50,12 +50,12 @@ impl Upkeep {
 
     /// Keeps the old history, makes `source` durable as the only state, and starts the log again after it.
     pub async fn replace(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        self.check_kept(source.tree.approximate_snapshot_bytes()).await;
-        let _nobody_else = self.lock_files().await;
+        self.check_archives(source.tree.approximate_snapshot_bytes()).await;
+        let _guard = self.lock_files().await;
         let taken = SnapshotId::of(&source.tree);
         let last = self.ordering_shard.ordering().borrow().log.last_zxid();
         self.ordering_shard.restart_log(taken.zxid).await;
-        self.note_segments(None).await;
+        self.record_open_segments(None).await;
         // Otherwise a crash would make the removed segments look lost.
         if let Some(note) = &self.segment_note {
             note.finished().await;
@@ -64,9 +64,9 @@ impl Upkeep {
         let dirs = self.dirs.clone();
         let compression = self.compression;
         let prepared = self.prepared.take();
-        let is_kept = self.is_history_kept.take();
+        let is_archived = self.is_archived.take();
         let replace = move || {
-            if !is_kept {
+            if !is_archived {
                 archive::before_replacement(&dirs, last, &source.tree)?;
             }
             let is_done = prepared.map(|prepared| prepared.replace(&source, &dirs)).transpose()?;
@@ -79,14 +79,14 @@ impl Upkeep {
         let snapshot_bytes = runtime::file_io(replace).await?;
         self.rules.borrow_mut().replaced(Some((taken.zxid, snapshot_bytes)));
         self.is_expiry_due.set(true);
-        self.tell_stored();
+        self.report_stored();
         self.ordering_shard.segment_wanted.notify();
         Ok(())
     }
 
     /// Writes the snapshot for the next [`Upkeep::replace`] in advance, so that replacing is fast.
     pub async fn prepare(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.lock().await;
+        let _guard = self.snapshot_files.lock().await;
         // First remove one that was abandoned.
         drop(self.prepared.take());
         let dir = self.dirs.snapshots.clone();
@@ -100,22 +100,22 @@ impl Upkeep {
     }
 
     /// Abandons a prepared snapshot.
-    pub async fn give_up_prepared(&self) {
+    pub async fn discard_prepared(&self) {
         let prepared = self.prepared.take();
         runtime::file_io(move || drop(prepared)).await;
     }
 
     /// See [`archive::before_conflict`].
-    pub async fn keep_files(&self) -> Result<String, StorageError> {
-        let _nobody_else = self.lock_files().await;
+    pub async fn archive_history(&self) -> Result<String, StorageError> {
+        let _guard = self.lock_files().await;
         let dirs = self.dirs.clone();
-        self.is_history_kept.set(true);
+        self.is_archived.set(true);
         runtime::file_io(move || archive::before_conflict(&dirs)).await
     }
 
     /// See [`replace::set_aside`].
     pub async fn set_aside(&self) -> Result<String, StorageError> {
-        let _nobody_else = self.lock_files().await;
+        let _guard = self.lock_files().await;
         self.ordering_shard.restart_log(Zxid::ZERO).await;
         self.rules.borrow_mut().forget_files();
         self.rules.borrow_mut().replaced(None);
@@ -125,18 +125,18 @@ impl Upkeep {
         aside
     }
 
-    /// Applies the limits for kept histories, if that is due or space is low. Space is also low without room for two
+    /// Applies the limits for archives, if that is due or space is low. Space is also low without room for two
     /// snapshots of this size.
-    pub(super) async fn check_kept(&self, snapshot_bytes: u64) {
+    pub(super) async fn check_archives(&self, snapshot_bytes: u64) {
         let is_low = self.free_for_snapshots().await / 2 < snapshot_bytes || self.rules.borrow().is_space_low();
         if is_low || self.is_expiry_due.get() {
-            self.expire_kept(is_low).await;
+            self.expire_archives(is_low).await;
         }
     }
 
     /// Returns whether it has removed files.
-    pub(super) async fn expire_kept(&self, is_space_low: bool) -> bool {
-        let _nobody_else = self.kept_files.lock().await;
+    pub(super) async fn expire_archives(&self, is_space_low: bool) -> bool {
+        let _guard = self.archive_files.lock().await;
         let is_due = self.is_expiry_due.take();
         let dirs = self.dirs.clone();
         let retained = self.snapshots_kept;
@@ -160,7 +160,7 @@ impl Upkeep {
     }
 
     async fn lock_log(&self) -> impl Sized {
-        let kept = self.kept_files.lock().await;
+        let kept = self.archive_files.lock().await;
         // A quorum may wait for this server.
         self.has_time_for_zeros.store(false, Relaxed);
         let segments = self.segment_files.lock().await;

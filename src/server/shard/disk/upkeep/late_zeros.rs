@@ -34,7 +34,7 @@ impl Upkeep {
         let end = runtime::now() + TURN;
         while disk.unwritten_segment().is_some() && runtime::now() < end {
             // The file must not be reused while zeros are in flight.
-            let alone = self.segment_files.lock().await;
+            let guard = self.segment_files.lock().await;
             if self.is_stopped.get() {
                 return;
             }
@@ -43,7 +43,7 @@ impl Upkeep {
             if let Err(error) = segment.write_zeros().await {
                 tracing::warn!("Cannot fill a log segment with zeros, so flushes to it stay slower: {error}");
             }
-            drop((segment, alone));
+            drop((segment, guard));
             runtime::sleep((runtime::now() - begin).min(TURN)).await;
         }
     }

@@ -13,7 +13,7 @@ use ringkeeper_storage::log::segments;
 
 use super::{Upkeep, salt};
 use crate::runtime;
-use crate::shard::disk::pacing::spread_zeros;
+use crate::shard::disk::pacing::pace_zeros;
 
 /// Interval of checks whether a new segment has time for more zeros.
 const ZEROS_CHECK_INTERVAL: Duration = Duration::from_millis(2);
@@ -44,8 +44,8 @@ impl Upkeep {
                                  full; reads continue. Trying again four times a second"
                             );
                         }
-                        // Kept histories are older than the log, so they go first.
-                        if !(error.is_full() && self.expire_kept(true).await) {
+                        // Archives are older than the log, so they go first.
+                        if !(error.is_full() && self.expire_archives(true).await) {
                             self.make_room(error.is_full()).await;
                         }
                         runtime::sleep(Duration::from_millis(SEGMENT_RETRY_MS)).await;
@@ -75,7 +75,7 @@ impl Upkeep {
     }
 
     /// Records the open segments, and one that is about to be opened.
-    pub(super) async fn note_segments(&self, next: Option<u64>) {
+    pub(super) async fn record_open_segments(&self, next: Option<u64>) {
         let Some(note) = &self.segment_note else { return };
         let open = self.ordering_shard.disk().open_segments().into_iter().map(|(sequence, _)| sequence);
         note.write(open.chain(next).collect()).await;
@@ -83,7 +83,7 @@ impl Upkeep {
 
     /// Prepares one segment. Returns false if there are enough.
     pub(super) async fn prepare_one(&self) -> Result<bool, StorageError> {
-        let _nobody_else = self.segment_files.lock().await;
+        let _guard = self.segment_files.lock().await;
         let wanted = {
             let ordering = self.ordering_shard.ordering().borrow();
             self.rules.borrow_mut().next_segment(&ordering.log, ordering.wanted_segment_bytes())
@@ -98,7 +98,7 @@ impl Upkeep {
         let control = self.control_zeros(Arc::clone(&has_backlog));
         let make = move || {
             let mut pause =
-                spread_zeros(&metrics, || has_backlog.load(Relaxed) && has_time.load(Relaxed), runtime::block_for);
+                pace_zeros(&metrics, || has_backlog.load(Relaxed) && has_time.load(Relaxed), runtime::block_for);
             let mut may_continue = || {
                 if !has_time.load(Relaxed) {
                     return false;
@@ -115,7 +115,7 @@ impl Upkeep {
             self.rules.borrow_mut().segment_failed(segment, is_old_there);
         }
         let spare = made?;
-        self.note_segments(Some(spare.sequence)).await;
+        self.record_open_segments(Some(spare.sequence)).await;
         self.rules.borrow_mut().segment_prepared(segment);
         self.ordering_shard.add_spare(spare).await.map(|()| true).map_err(|source| {
             // Keep it for the next attempt. Otherwise each attempt would leave a file.

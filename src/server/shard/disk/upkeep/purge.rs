@@ -21,7 +21,7 @@ impl Upkeep {
 
     /// Returns whether it has removed files.
     pub(super) async fn purge_now(&self) -> bool {
-        let _nobody_else = self.snapshot_files.lock().await;
+        let _guard = self.snapshot_files.lock().await;
         let dirs = self.dirs.clone();
         let keep = self.snapshots_kept;
         let purged = runtime::file_io(move || purge_once(&dirs, keep)).await;

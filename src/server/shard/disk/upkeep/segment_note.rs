@@ -33,7 +33,7 @@ impl SegmentNote {
         if self.is_writing.replace(true) {
             return;
         }
-        runtime::spawn(Rc::clone(self).work_off());
+        runtime::spawn(Rc::clone(self).write_pending());
         future::or(self.finished(), runtime::sleep(WRITE_TIMEOUT)).await;
         if self.is_writing.get() {
             let dir = self.dirs.snapshots.display();
@@ -50,7 +50,7 @@ impl SegmentNote {
         }
     }
 
-    async fn work_off(self: Rc<Self>) {
+    async fn write_pending(self: Rc<Self>) {
         while let Some(sequences) = self.next.take() {
             let dirs = self.dirs.clone();
             if let Err(error) = runtime::file_io(move || open_segments::record(&dirs, &sequences)).await {

@@ -16,7 +16,7 @@ use ringkeeper_storage::snapshot::{self, SnapshotFile};
 
 use super::{DISK_CHECK_INTERVAL, Upkeep, salt};
 use crate::runtime;
-use crate::shard::disk::pacing::leave_disk_to_flushes;
+use crate::shard::disk::pacing::pace_snapshot;
 use crate::shard::test_hook::DriverEvent;
 
 /// Interval of checks for old files.
@@ -32,7 +32,7 @@ const DURABLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Upkeep {
     /// The start has read the state from these files of other programs: take a snapshot at once, which replaces them.
-    pub(super) fn depends_on(&self, borrowed: &[PathBuf]) {
+    pub(super) fn replace_borrowed(&self, borrowed: &[PathBuf]) {
         if borrowed.is_empty() {
             return;
         }
@@ -48,13 +48,13 @@ impl Upkeep {
     /// Takes a snapshot as soon as its transactions are safe.
     pub fn request_snapshot(&self) {
         self.rules.borrow_mut().request_snapshot();
-        self.ordering_shard.safe_some.notify();
+        self.ordering_shard.commit_progress.notify();
     }
 
     /// Takes each snapshot that is due. Never returns.
     pub(super) async fn take_snapshots(self: Rc<Self>) {
         loop {
-            self.ordering_shard.safe_some.notified().await;
+            self.ordering_shard.commit_progress.notified().await;
             let Some(source) = self.next_snapshot() else { continue };
             let last = source.tree.zxid();
             let tree_bytes = source.tree.approximate_snapshot_bytes();
@@ -69,7 +69,7 @@ impl Upkeep {
                     self.pause_after(&error, last, tree_bytes).await;
                 }
                 self.rules.borrow_mut().retry_snapshot();
-                self.ordering_shard.safe_some.notify();
+                self.ordering_shard.commit_progress.notify();
             }
         }
     }
@@ -77,7 +77,7 @@ impl Upkeep {
     /// Frees space after the disk has refused a snapshot. Returns whether it has removed files.
     async fn make_room_for_snapshot(&self) -> bool {
         let is_beside_log = !self.rules.borrow().has_own_disk;
-        self.expire_kept(true).await
+        self.expire_archives(true).await
             || self.purge_interval.is_some() && self.purge_now().await
             || is_beside_log && self.make_room(true).await
     }
@@ -121,15 +121,15 @@ impl Upkeep {
 
     /// Ensures that there is a snapshot from the last day, for backups that copy only snapshots, and that needed files
     /// do not look old, because clean-up jobs would remove them. Never returns.
-    pub(super) async fn stay_fresh(self: Rc<Self>) {
+    pub(super) async fn refresh_files(self: Rc<Self>) {
         loop {
-            let alone = self.snapshot_files.lock().await;
+            let guard = self.snapshot_files.lock().await;
             self.find_snapshots().await;
             let dirs = self.dirs.clone();
             let newest =
                 self.ordering_shard.ordering().borrow().safe_state().map(|(data_tree, _)| data_tree.tree().zxid());
             let is_current = newest.is_some_and(|zxid| self.rules.borrow().is_newest(zxid));
-            let look = move || {
+            let inspect = move || {
                 mtime::touch_all(&dirs.snapshots)?;
                 mtime::touch_all(&dirs.log)?;
                 match mtime::old_snapshot(&dirs.snapshots)? {
@@ -137,15 +137,15 @@ impl Upkeep {
                     old => Ok(old.is_some()),
                 }
             };
-            match runtime::blocking(look).await {
+            match runtime::blocking(inspect).await {
                 Ok(is_stale) => self.rules.borrow_mut().set_stale(is_stale),
                 Err(error) => tracing::warn!(
                     "Cannot renew the times of data files, so clean-up jobs of the system may remove files in use: \
                      {error}"
                 ),
             }
-            drop(alone);
-            self.ordering_shard.safe_some.notify();
+            drop(guard);
+            self.ordering_shard.commit_progress.notify();
             // A server without a leader may wait for an operator, who needs those histories.
             self.is_expiry_due.set(self.is_expiry_due.get() || newest.is_some());
             runtime::sleep(AGE_CHECK_INTERVAL).await;
@@ -185,7 +185,7 @@ impl Upkeep {
     }
 
     async fn snapshot(&self, source: SnapshotSource) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.lock().await;
+        let _guard = self.snapshot_files.lock().await;
         let dir = self.dirs.snapshots.clone();
         let metrics = Arc::clone(self.ordering_shard.metrics());
         let compression = self.compression;
@@ -194,7 +194,7 @@ impl Upkeep {
         let write = move || {
             let taken = SnapshotId::of(&source.tree);
             snapshot_marker::record_pending(&dir, taken)?;
-            let pace = leave_disk_to_flushes(&metrics, runtime::block_for);
+            let pace = pace_snapshot(&metrics, runtime::block_for);
             let written = snapshot::write_as(&dir, source, compression, pace)?;
             snapshot_marker::record(&dir, taken).map(|()| written)
         };
@@ -203,7 +203,7 @@ impl Upkeep {
             .map_err(StorageError::io("write snapshots to", &self.dirs.snapshots))??;
         self.ordering_shard.metrics().snapshot_written(runtime::now() - begin);
         self.rules.borrow_mut().snapshot_written(written.zxid, written.bytes, salt());
-        self.tell_stored();
+        self.report_stored();
         self.release_covered().await;
         self.is_expiry_due.set(true);
         Ok(())

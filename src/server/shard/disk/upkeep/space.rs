@@ -13,7 +13,7 @@ impl Upkeep {
     /// Releases segments that no covered snapshot needs.
     pub(super) async fn release_covered(&self) {
         let snapshots = self.list_snapshots().await;
-        let _nobody_else = self.segment_files.lock().await;
+        let _guard = self.segment_files.lock().await;
         self.release(&snapshots).await;
     }
 
@@ -35,7 +35,7 @@ impl Upkeep {
             );
         }
         // Before any of them is removed.
-        self.tell_stored();
+        self.report_stored();
         if let Some(newest_filled) = newest_filled {
             self.prepare_removal(newest_filled).await;
         }
@@ -61,10 +61,10 @@ impl Upkeep {
         loop {
             self.released.notified().await;
             loop {
-                let alone = self.segment_files.lock().await;
+                let guard = self.segment_files.lock().await;
                 let Some(oldest) = self.rules.borrow_mut().next_surplus() else { break };
                 self.remove_segments(vec![oldest]).await;
-                drop(alone);
+                drop(guard);
                 runtime::sleep(self.removal_pause).await;
             }
         }
@@ -76,14 +76,14 @@ impl Upkeep {
             self.make_room(false).await;
         }
         if self.rules.borrow().is_space_low() {
-            self.ordering_shard.safe_some.notify();
+            self.ordering_shard.commit_progress.notify();
         }
     }
 
     /// Frees space by removing old segments. Returns whether there were any. `is_full`: the disk has refused a file.
     pub(super) async fn make_room(&self, is_full: bool) -> bool {
         let snapshots = self.list_snapshots().await;
-        let _nobody_else = self.segment_files.lock().await;
+        let _guard = self.segment_files.lock().await;
         // The free space does not show a quota.
         if is_full {
             self.rules.borrow_mut().set_free_bytes(0);

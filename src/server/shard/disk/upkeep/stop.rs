@@ -13,7 +13,7 @@ use crate::runtime;
 impl Upkeep {
     /// Takes a snapshot of the committed state, unless there is one already. Runs when the log needs the disk no more.
     pub async fn snapshot_at_stop(&self) -> Result<(), StorageError> {
-        let _nobody_else = self.snapshot_files.lock().await;
+        let _guard = self.snapshot_files.lock().await;
         self.find_snapshots().await;
         let source = {
             let ordering = self.ordering_shard.ordering().borrow();
@@ -31,7 +31,7 @@ impl Upkeep {
     }
 
     /// At the end of a stop: lets the data guard protect the last commits too.
-    pub async fn note_committed(&self) {
+    pub async fn record_committed(&self) {
         let zxid = match &self.ordering_shard.ordering().borrow().engine {
             Engine::Ensemble(peer) => peer.guarded_zxid(),
             Engine::Standalone(_) => None,
@@ -44,9 +44,9 @@ impl Upkeep {
     }
 
     /// At the end of a stop: lets Apache start here, if a snapshot has all transactions.
-    pub async fn admit_apache(&self) {
+    pub async fn unblock_apache(&self) {
         self.is_stopped.set(true);
-        let _nobody_else = self.segment_files.lock().await;
+        let _guard = self.segment_files.lock().await;
         let dirs = self.dirs.clone();
         let last = self.ordering_shard.ordering().borrow().log.last_zxid();
         if let Err(error) = runtime::file_io(move || apache_blocker::remove_if_covered(&dirs, last)).await {
