@@ -476,8 +476,9 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
         .does("verbosity").takes("error, warn, info, debug, trace, or a `tracing` filter"),
     honoured("ringkeeper.logFormat", Choice(&["text", "json", "apache"]), "text").does("format of log lines"),
     honoured("ringkeeper.flushesInFlight", decimal(1, 16, "flushes"), "3").does("limit on concurrent flushes"),
+    // `ring` means `thread`. It is accepted because the manual of 0.7.0 lists it.
     honoured("ringkeeper.flushEngine", Choice(&["direct", "thread", "mmap", "ring"]), "direct on ext4 and XFS, otherwise thread")
-        .does("[how the log is flushed](running.md#file-systems)"),
+        .does("[how the log is flushed](running.md#file-systems)").takes("direct, thread, mmap"),
     honoured("ringkeeper.digestLoginCharset", Choice(&["UTF-8", "US-ASCII", "ISO-8859-1"]), "")
         .does("`digest` logins also get [Apache's lossy identity](security.md#changed-identities)"),
     honoured("ringkeeper.runtime", Choice(&["io_uring", "epoll"]), "io_uring, or epoll if the kernel refuses it")
