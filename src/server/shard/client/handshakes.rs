@@ -105,7 +105,7 @@ impl Security {
         let identity = certificate.map_or(Ok(None), |presented| name::identity(presented)).map_err(Failure::Reason)?;
         if let Some(name::Identity { id, former: Some(former) }) = &identity {
             tracing::warn!(
-                "Client {peer} has the x509 identity {id:?}. In ringkeeper 0.3 and on older JDKs it was {former:?}: \
+                "Client {peer} has the x509 identity {id:?}. On older JDKs it was {former:?}: \
                  change the ACL entries that have that id for this client"
             );
         }
