@@ -228,17 +228,23 @@ impl Sessions {
     }
 
     fn look_up(&mut self, id: SessionId, cnxn: CnxnId) -> Result<(), SessionError> {
-        let refuses = |session: &&mut Session| session.closing && !planted::is(Bug::EphemeralAfterClose);
-        let session = self.live.get_mut(&id).filter(|session| !refuses(session)).ok_or(SessionError::Expired)?;
+        let session = self.live.get_mut(&id).ok_or(SessionError::Expired)?;
+        let mut is_closing = session.closing;
+        if planted::is(Bug::EphemeralAfterClose) {
+            is_closing = false;
+        }
+        if is_closing {
+            return Err(SessionError::Expired);
+        }
         session.fenced_at = None;
         if cnxn.is_learner() {
             session.owner.get_or_insert(cnxn);
         }
-        if session.owner == Some(cnxn) || planted::is(Bug::MovedSessionWrites) {
-            Ok(())
-        } else {
-            Err(SessionError::Moved)
+        let mut is_owner = session.owner == Some(cnxn);
+        if planted::is(Bug::MovedSessionWrites) {
+            is_owner = true;
         }
+        if is_owner { Ok(()) } else { Err(SessionError::Moved) }
     }
 
     /// Gives a session to its owner from before this server led.
@@ -376,8 +382,10 @@ pub fn first_id(server_id: u8, wall: WallMs, used: u64) -> SessionId {
     let time = (wall.0 << 24) as u64 >> 8;
     // After the last id they start again, like the time.
     let used = if used + 2 * IDS_RESERVED < 1 << ID_BITS { used } else { 0 };
-    let first = if time >= used { time } else { used + time % IDS_RESERVED };
-    let first = if planted::is(Bug::SessionIdReused) { 0 } else { first };
+    let mut first = if time >= used { time } else { used + time % IDS_RESERVED };
+    if planted::is(Bug::SessionIdReused) {
+        first = 0;
+    }
     SessionId(first as i64 | i64::from(server_id) << ID_BITS)
 }
 

@@ -132,7 +132,7 @@ mod tests {
 
     /// Java 17.0.15 gives the same result for each name.
     #[test]
-    fn which_names_java_can_read() {
+    fn names_that_java_can_read_are_valid() {
         for name in [
             "",
             "CN=x",
@@ -157,6 +157,11 @@ mod tests {
         ] {
             assert!(is_valid(name), "{name:?}");
         }
+    }
+
+    /// Java 17.0.15 gives the same result for each name.
+    #[test]
+    fn names_that_java_cannot_read_are_invalid() {
         for name in [
             " ",
             "x",

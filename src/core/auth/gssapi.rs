@@ -245,7 +245,8 @@ mod tests {
             fn exchange(&mut self, token: &[u8]) -> Result<(Vec<u8>, Option<String>), String> {
                 let alice = Some("alice@EXAMPLE.COM".to_owned());
                 match token {
-                    b"" => Ok((self.0.to_vec(), alice.filter(|_| self.0 == b"ticket"))),
+                    b"" if self.0 == b"ticket" => Ok((self.0.to_vec(), alice)),
+                    b"" => Ok((self.0.to_vec(), None)),
                     b"proof" => Ok((Vec::new(), alice)),
                     _ => Err("no proof".to_owned()),
                 }

@@ -68,9 +68,9 @@ impl Tickets {
     /// The full name of a service. If it has no realm, it gets the realm of this process' principal.
     pub fn name_of(&self, service: &str) -> String {
         let realm = self.principal.as_ref().and_then(|principal| principal.split_once('@')).map(|(_, realm)| realm);
-        match realm.filter(|_| !service.contains('@')) {
-            Some(realm) => format!("{service}@{realm}"),
-            None => service.to_owned(),
+        match realm {
+            Some(realm) if !service.contains('@') => format!("{service}@{realm}"),
+            _ => service.to_owned(),
         }
     }
 }

@@ -69,7 +69,9 @@ impl NameRules {
         let short = self.auth_to_local.short_name(&parts, &self.default_realm);
         let failed = |why| AuthError(format!("security.auth_to_local fails for {}: {why}", name.escape_debug()));
         let Some(mut identity) = short.map_err(failed)? else { return Ok(name.to_owned()) };
-        if let Some(host) = host.filter(|_| !self.remove_host) {
+        if !self.remove_host
+            && let Some(host) = host
+        {
             identity.extend(["/", host]);
         }
         if !self.remove_realm {
@@ -154,7 +156,8 @@ mod tests {
             remove_host: bool,
             remove_realm: bool,
         ) {
-            let (auth_to_local, default_realm) = (rules.parse().unwrap(), "R".to_owned());
+            let auth_to_local = rules.parse().unwrap();
+            let default_realm = "R".to_owned();
             let names = NameRules { remove_host, remove_realm, auth_to_local, default_realm };
             let expected = names.map(&name).ok().filter(|id| id.starts_with(['a', 'b']) || name == "/h");
             assert_eq!(names.identity(&name).ok(), expected);

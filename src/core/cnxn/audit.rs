@@ -155,7 +155,8 @@ impl Audit {
 
     /// A write is on its way to the ordering shard.
     pub(super) fn asked(&mut self, now: Instant, ip: IpAddr, request: &WriteRequest<'_>) {
-        let (&Writer { cnxn, session, ref ids, .. }, xid) = (request.writer, request.sent.xid);
+        let &Writer { cnxn, session, ref ids, .. } = request.writer;
+        let xid = request.sent.xid;
         let asked = match (&request.op, OpCode::from_wire(request.sent.op)) {
             (WriteOp::Multi(parts), _) if parts.len() == 1 && request.op.is_keeper_only() => {
                 part(&parts[0]).map_or(AuditedRequest::Silent, AuditedRequest::Keepers)
@@ -220,7 +221,9 @@ impl Audit {
             AuditedRequest::Multi(parts) => {
                 let deletions = parts.iter().map(|part| part.as_ref().is_some_and(|part| part.operation == DELETE));
                 for (part, result) in parts.iter().zip(keeper::results(deletions, reply)) {
-                    if let Some(part) = part.as_ref().filter(|_| !is_check(result)) {
+                    if let Some(part) = part
+                        && !is_check(result)
+                    {
                         // Apache finds the mode by the path that was created, and not for times to live.
                         let mode = part.mode.filter(|mode| !mode.is_sequential() && !mode.is_ttl());
                         self.tell_part(fields, part, result, mode);
@@ -233,7 +236,7 @@ impl Audit {
     fn tell_part(&self, fields: Fields<'_>, part: &AuditedOp, result: reply::OpResult<'_>, mode: Option<CreateMode>) {
         use OpCode::{Create, Create2, CreateContainer, CreateTtl};
         let is_create = matches!(result.op, Some(Create | Create2 | CreateContainer | CreateTtl));
-        let created = is_create.then(|| Reader::new(result.body).required_string().ok()).flatten();
+        let created = if is_create { Reader::new(result.body).required_string().ok() } else { None };
         let path = created.as_deref().unwrap_or(&part.path);
         let znode_type = mode.map(mode_name);
         let acl = part.acl.as_deref();
@@ -284,13 +287,13 @@ fn part(op: &WriteOp<'_>) -> Option<AuditedOp> {
 
 /// `world:anyone:cdrwaip:10.0.0.0/8:r`: the entries have no separator (`ZKUtil.aclToString`).
 fn acl_text(list: &AclList) -> String {
-    let open = [(perms::ALL, "world", "anyone")];
+    let open = list.is_open().then_some((perms::ALL, "world", "anyone"));
     let entries =
         list.entries().unwrap_or_default().iter().map(|acl| (acl.perms, acl.id.scheme.as_str(), acl.id.id.as_str()));
     let letters =
         [(perms::CREATE, 'c'), (perms::DELETE, 'd'), (perms::READ, 'r'), (perms::WRITE, 'w'), (perms::ADMIN, 'a')];
     let mut text = String::new();
-    for (perms, scheme, id) in open.into_iter().filter(|_| list.is_open()).chain(entries) {
+    for (perms, scheme, id) in open.into_iter().chain(entries) {
         text.extend([scheme, ":", id, ":"]);
         text.extend(letters.iter().filter(|(bit, _)| perms & bit != 0).map(|(_, letter)| letter));
     }

@@ -62,8 +62,11 @@ impl Settings {
             digests.dedup();
         }
         let is_super = self.super_digest.as_ref().is_some_and(|digest| digests.contains(digest));
-        let ids = digests.into_iter().map(|digest| Id::new("digest", digest));
-        is_super.then(|| Id::new("super", "")).into_iter().chain(ids).collect()
+        let mut ids: Vec<Id> = digests.into_iter().map(|digest| Id::new("digest", digest)).collect();
+        if is_super {
+            ids.insert(0, Id::new("super", ""));
+        }
+        ids
     }
 }
 
@@ -106,7 +109,10 @@ pub enum Verdict {
 impl AuthPacket<'_> {
     /// A line for the log, if existing ACLs may have another identity for this login.
     pub fn warning(&self, settings: &Settings) -> Option<String> {
-        let login = self.auth.filter(|_| self.scheme == "digest" && settings.digest_charset.is_none())?;
+        if self.scheme != "digest" || settings.digest_charset.is_some() {
+            return None;
+        }
+        let login = self.auth?;
         let what = match str::from_utf8(login) {
             _ if is_empty_login(login) => "is empty, so it gets no identity, unlike in ringkeeper 0.3 and Apache",
             _ if login.is_ascii() => return None,

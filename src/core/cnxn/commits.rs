@@ -59,9 +59,11 @@ impl Cnxns {
     /// The next answers on this connection include this transaction. A client of another shard may have seen it, and
     /// the client of this connection may know that.
     pub fn require_zxid(&mut self, id: CnxnId, shown: Zxid) {
-        let is_behind =
-            shown > self.tree.zxid() && self.admission.role.is_some() && !planted::is(Bug::ReadBehindOthers);
-        if let Some(cnxn) = self.slots.get_mut(id).filter(|_| is_behind) {
+        let mut is_behind = shown > self.tree.zxid() && self.admission.role.is_some();
+        if planted::is(Bug::ReadBehindOthers) {
+            is_behind = false;
+        }
+        if is_behind && let Some(cnxn) = self.slots.get_mut(id) {
             cnxn.must_see = shown;
         }
     }
@@ -186,7 +188,9 @@ impl Cnxns {
             // is still here, it reconnects, which corrects the leader.
             return self.close(cnxn, CloseReason::SessionMoved);
         }
-        if let (Some((cnxn, _)), Some(before)) = (own, commit.before) {
+        if let Some((cnxn, _)) = own
+            && let Some(before) = commit.before
+        {
             self.answer_reads(now, cnxn.slot, Some(before));
         }
         if planted::is(Bug::ReplyBeforeEvent)

@@ -187,7 +187,9 @@ impl FlowControl {
                 | Wait::Fence
                 | Wait::Commit => false,
             };
-            ready.extend(is_due.then_some(cnxn.id.slot));
+            if is_due {
+                ready.push(cnxn.id.slot);
+            }
         }
     }
 

@@ -65,7 +65,10 @@ impl Cnxns {
     /// The leader has touched the session, and has given it to this connection.
     pub(super) fn revalidated(&mut self, id: CnxnId) {
         if let Some(Cnxn { phase: Phase::Handshake(handshake), .. }) = self.slots.get_mut(id) {
-            handshake.is_valid = self.settings.forwards || !planted::is(Bug::HandshakeWaitsForFlush);
+            handshake.is_valid = true;
+            if planted::is(Bug::HandshakeWaitsForFlush) {
+                handshake.is_valid = self.settings.forwards;
+            }
         }
     }
 

@@ -65,7 +65,10 @@ pub(super) fn first_ephemeral(reply: Reply<'_>) -> &[u8] {
 
 impl LargeReplies {
     pub(super) fn record(&mut self, at: Instant, client: SocketAddr, op: OpCode, path: &[u8], frame_bytes: usize) {
-        let Some(kind) = kind(op).filter(|_| frame_bytes >= LARGE_REPLY_BYTES) else { return };
+        if frame_bytes < LARGE_REPLY_BYTES {
+            return;
+        }
+        let Some(kind) = kind(op) else { return };
         let path = String::from_utf8_lossy(path).into_owned();
         self.0.retain(|known| at.since_ms(known.at) < RECORDED_MS && (&known.path, known.kind) != (&path, kind));
         self.0.push(LargeReply { path, kind, bytes: frame_bytes - 4, client, at });

@@ -92,7 +92,10 @@ impl Leases {
     }
 
     fn reason_to_close(&self, now: Instant, cnxn: &Cnxn, is_held: bool) -> Option<CloseReason> {
-        if cnxn.session().is_none() || cnxn.abort || planted::is(Bug::LeaseIgnored) {
+        if cnxn.session().is_none() || cnxn.abort {
+            return None;
+        }
+        if planted::is(Bug::LeaseIgnored) {
             return None;
         }
         let must_move = self.contact.releases(now, cnxn) || self.exceeds_legacy_limit(now, cnxn, is_held);

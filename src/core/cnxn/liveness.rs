@@ -62,8 +62,7 @@ impl Liveness {
 
 /// Whether this wait counts as a sign of life.
 fn is_excused(now: Instant, cnxn: &Cnxn, wait: Wait) -> bool {
-    match wait {
-        _ if planted::is(Bug::WaitCountsAsSilence) => wait == Wait::Outstanding,
+    let is_excused = match wait {
         Wait::LongReply
         | Wait::Fence
         | Wait::Outstanding
@@ -75,24 +74,36 @@ fn is_excused(now: Instant, cnxn: &Cnxn, wait: Wait) -> bool {
         // The request itself covers a short wait.
         Wait::Handshake | Wait::Commit => cnxn.is_stalled(now),
         // A dead client's writes may wait for hours. So only a client that cannot be heard is excused, until `timeout`.
-        Wait::RateLimit => cnxn.input_is_full || planted::is(Bug::RateLimitExcusesSilence),
+        Wait::RateLimit => cnxn.input_is_full,
         Wait::Command | Wait::Output | Wait::Login => false,
+    };
+    if planted::is(Bug::WaitCountsAsSilence) {
+        return wait == Wait::Outstanding;
     }
+    if planted::is(Bug::RateLimitExcusesSilence) && wait == Wait::RateLimit {
+        return true;
+    }
+    is_excused
 }
 
 /// From when on a connection may stay for how many ms, and why it is closed then.
 fn timeout(cnxn: &Cnxn, sessionless_ms: u64) -> (Instant, u64, CloseReason) {
     use Wait::*;
-    match cnxn.wait {
-        _ if cnxn.phase == Phase::New => (cnxn.heard, sessionless_ms, CloseReason::NoSession),
+    if cnxn.phase == Phase::New {
+        return (cnxn.heard, sessionless_ms, CloseReason::NoSession);
+    }
+    let timeout = match cnxn.wait {
         Some(Command) => (cnxn.heard, sessionless_ms, CloseReason::NoSession),
         // The client has given up by now, and its next attempt needs a free connection.
         Some(Handshake) => (cnxn.heard, cnxn.timeout_ms(), CloseReason::NoAnswer),
-        Some(Throttle) if planted::is(Bug::ThrottleKeepsDeadClient) => (cnxn.heard, u64::MAX, CloseReason::Silent),
         // After the latest ping of any client, but while a live one still has time to reconnect.
         Some(RateLimit | Throttle) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
         None | Some(LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Turn | Commit) => {
             (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent)
         }
+    };
+    if planted::is(Bug::ThrottleKeepsDeadClient) && cnxn.wait == Some(Throttle) {
+        return (cnxn.heard, u64::MAX, CloseReason::Silent);
     }
+    timeout
 }

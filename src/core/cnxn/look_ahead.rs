@@ -87,7 +87,10 @@ impl Cnxns {
 /// The operation of the frame at the start of the buffer, if it is known, and the frame's length. `None` if the frame
 /// is incomplete.
 pub(super) fn first(bytes: &[u8]) -> Option<(Option<OpCode>, usize)> {
-    let length = bytes.first_chunk::<4>().filter(|_| frame::is_whole(bytes))?;
+    let length = bytes.first_chunk::<4>()?;
+    if !frame::is_whole(bytes) {
+        return None;
+    }
     let length = 4 + i32::from_be_bytes(*length) as usize;
     let op = bytes[..length].get(Request::HEAD_BYTES - 4..).and_then(<[u8]>::first_chunk::<4>);
     Some((op.and_then(|op| OpCode::from_wire(i32::from_be_bytes(*op))), length))

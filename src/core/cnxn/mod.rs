@@ -251,7 +251,7 @@ impl Cnxns {
 
     /// The role of the server, if it serves and has a leader.
     pub fn role(&self) -> Option<&'static str> {
-        self.admission.role.filter(|_| !self.admission.is_held())
+        if self.admission.is_held() { None } else { self.admission.role }
     }
 
     /// Whether new clients may connect, even if they have to wait for a leader.
@@ -375,8 +375,12 @@ impl Cnxns {
     pub fn disconnected(&mut self, id: CnxnId) {
         let Some(cnxn) = self.slots.get(id) else { return };
         self.recorder.journal.disconnected(self.now, cnxn, &self.slots);
-        self.asks.extend(self.liveness.unsent_touch(cnxn).map(|touch| OrderingRequest::Touch(vec![touch])));
-        self.asks.extend(self.settings.forwards.then_some(OrderingRequest::Disconnected(id)));
+        if let Some(touch) = self.liveness.unsent_touch(cnxn) {
+            self.asks.push(OrderingRequest::Touch(vec![touch]));
+        }
+        if self.settings.forwards {
+            self.asks.push(OrderingRequest::Disconnected(id));
+        }
         self.flow.queued.forget(&mut self.slots[id.slot]);
         self.limits.forget(&mut self.slots[id.slot]);
         let done = self.watches.remove_all(id.slot);
@@ -409,8 +413,12 @@ impl Cnxns {
 
     /// Closes each connection that has a session with a probability of `percent`. Returns their number.
     pub fn shed(&mut self, percent: u64, random: &mut SplitMix64) -> usize {
-        let clients = self.slots.iter().filter(|cnxn| cnxn.session().is_some() && cnxn.close.is_none());
-        let ids: Vec<CnxnId> = clients.filter(|_| random.chance(percent)).map(|cnxn| cnxn.id).collect();
+        let mut ids = Vec::new();
+        for cnxn in self.slots.iter() {
+            if cnxn.session().is_some() && cnxn.close.is_none() && random.chance(percent) {
+                ids.push(cnxn.id);
+            }
+        }
         for id in &ids {
             self.close(*id, CloseReason::Shed);
         }

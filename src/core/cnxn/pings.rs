@@ -58,7 +58,10 @@ impl Cnxn {
 
     fn has_overdue_ping(&self, now: Instant) -> bool {
         let Some(since) = self.pings.unanswered.front() else { return false };
-        if self.close.is_some() || planted::is(Bug::PingWaitsForEver) {
+        if self.close.is_some() {
+            return false;
+        }
+        if planted::is(Bug::PingWaitsForEver) {
             return false;
         }
         let wait_ms_max = self.timeout_ms().max(TIMEOUT_MS_MIN) / WAIT_FRACTION - TICK_MS;
@@ -78,7 +81,11 @@ impl Cnxns {
         let cnxn = &mut self.slots[slot];
         let zxid = self.tree.zxid();
         let is_new = cnxn.pings.in_buffer == 0;
-        if is_new && (cnxn.pending.is_empty() || planted::is(Bug::PingOvertakesRequest)) {
+        let mut is_ready = cnxn.pending.is_empty();
+        if planted::is(Bug::PingOvertakesRequest) {
+            is_ready = true;
+        }
+        if is_new && is_ready {
             return cnxn.put_ping_reply(now, xid, zxid, &mut self.counters);
         }
         let previous = cnxn.last_pending_since().unwrap_or(now);

@@ -34,7 +34,10 @@ impl Cnxns {
         let Cnxns { slots, settings, counters, tree, flow, .. } = self;
         let cnxn = &mut slots[id.slot];
         let Phase::Established(session) = cnxn.phase else { return (0, 0) };
-        let waits = !cnxn.pending.is_empty() && !planted::is(Bug::BatchedReadOvertakesWrite);
+        let mut waits = !cnxn.pending.is_empty();
+        if planted::is(Bug::BatchedReadOvertakesWrite) {
+            waits = false;
+        }
         if flow.output_is_tight || cnxn.close.is_some() || waits || !cnxn.listings.is_empty() {
             return (0, 0);
         }
@@ -87,5 +90,7 @@ fn path_of_plain_get(request: Request<'_>, length_max: usize) -> Option<&str> {
         return None;
     }
     let mut r = Reader::new(request.body);
-    r.ascii_string().filter(|_| r.bool() == Ok(false))
+    let path = r.ascii_string()?;
+    let watch = r.bool().ok()?;
+    if watch { None } else { Some(path) }
 }

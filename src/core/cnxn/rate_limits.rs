@@ -48,9 +48,11 @@ impl ClientRateLimit {
 impl fmt::Display for ClientRateLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Id { scheme, id } = &self.identity;
-        // The hash of the password may follow.
-        let user = id.split_once(':').filter(|_| *scheme == "digest").map(|(user, _)| user);
-        write!(f, "{scheme}:{}", user.unwrap_or(id))
+        match id.split_once(':') {
+            // The hash of the password follows.
+            Some((user, _)) if *scheme == "digest" => write!(f, "{scheme}:{user}"),
+            _ => write!(f, "{scheme}:{id}"),
+        }
     }
 }
 
@@ -79,8 +81,11 @@ impl Charge {
 
     /// The request has this result.
     pub(super) fn settle(self, now: Instant, op: OpCode, reply: Reply<'_>) {
-        let is_applied = if op == OpCode::Multi { reply.failure_of_multi().is_none() } else { reply.header().err == 0 };
-        let is_applied = is_applied || planted::is(Bug::ForbiddenWritesCharged);
+        let mut is_applied =
+            if op == OpCode::Multi { reply.failure_of_multi().is_none() } else { reply.header().err == 0 };
+        if planted::is(Bug::ForbiddenWritesCharged) {
+            is_applied = true;
+        }
         for (permit, writes) in self.permits {
             permit.settle(now, if is_applied { writes } else { 0 });
         }
@@ -108,8 +113,10 @@ impl Charge {
         }
         let mut counted = WriteUsage { tree, settings, ids, all: 0, below: Vec::new(), is_forbidden: false };
         counted.add(&WriteOp::decode_as(dialect, op, body));
-        let WriteUsage { all, below, is_forbidden, .. } = counted;
-        let is_forbidden = is_forbidden && !planted::is(Bug::ForbiddenWritesCharged);
+        let WriteUsage { all, below, mut is_forbidden, .. } = counted;
+        if planted::is(Bug::ForbiddenWritesCharged) {
+            is_forbidden = false;
+        }
         let limits = of_client().map(|limit| (&limit.rate, all)).chain(below).filter(|(_, writes)| *writes > 0);
         let permits: Vec<(Permit, u32)> =
             limits.map(|(rate, writes)| (rate.enqueue(if is_forbidden { 0 } else { writes }), writes)).collect();

@@ -10,6 +10,7 @@ use super::four_letter::{FourLetter, MASK_BYTES, PendingCommand};
 use super::logins::LoginRequest;
 use super::look_ahead::STALLED_MS;
 use super::rate_limits::Charge;
+use super::reads::ReadRequest;
 use super::state::{Handshake, Pending, Phase, QueuePlace};
 use super::wait::Wait;
 use super::{Cnxns, RequestThrottle, long_work};
@@ -144,8 +145,11 @@ impl Cnxns {
             Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
             Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Turn | Wait::Throttle) => {
                 cnxn.paused_since.get_or_insert(now);
-                let looks = cnxn.must_look_ahead(now) && !planted::is(Bug::PingsWaitUnderBackpressure);
-                if looks { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
+                let mut must_look_ahead = cnxn.must_look_ahead(now);
+                if planted::is(Bug::PingsWaitUnderBackpressure) {
+                    must_look_ahead = false;
+                }
+                if must_look_ahead { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
             }
         })
     }
@@ -210,7 +214,7 @@ impl Cnxns {
 
     /// `rest` follows the word.
     fn four_letter(&mut self, id: CnxnId, word: FourLetter, rest: &[u8]) -> ControlFlow<Progress> {
-        let mask = rest.first_chunk::<MASK_BYTES>().filter(|_| word.has_mask());
+        let mask = if word.has_mask() { rest.first_chunk::<MASK_BYTES>() } else { None };
         if mask.is_none() && word.has_mask() && self.settings.four_letter_words.contains(&word) {
             return Break(Progress::Need(4 + MASK_BYTES));
         }
@@ -220,8 +224,11 @@ impl Cnxns {
         let cnxn = &mut self.slots[id.slot];
         cnxn.counts.received += 1;
         cnxn.phase = Phase::Command;
-        let refused = word.refusal(&self.settings.four_letter_words);
-        match refused.or_else(|| self.role().is_none().then(|| word.while_not_serving()).flatten()) {
+        let mut refusal = word.refusal(&self.settings.four_letter_words);
+        if refusal.is_none() && self.role().is_none() {
+            refusal = word.while_not_serving();
+        }
+        match refusal {
             Some(text) => self.finish_text(id, text.as_bytes()),
             None => self.texts.push(PendingCommand { cnxn: id, word, mask }),
         }
@@ -256,16 +263,23 @@ impl Cnxns {
             Some(op) if op.is_write() || op == OpCode::GetData && asks_for_features() => return FrameOutcome::Write,
             Some(OpCode::Sync) => {
                 let body = Bytes::copy_from_slice(body);
-                let forward = cnxn.session().filter(|_| settings.forwards).map(|it| Box::new((it, xid, body.clone())));
+                let forward = match cnxn.session() {
+                    Some(session) if settings.forwards => Some(Box::new((session, xid, body.clone()))),
+                    _ => None,
+                };
                 self.flow.queued.add(cnxn, Pending::Sync { xid, body, synced: false, large, since: now });
                 self.asks.push(OrderingRequest::Sync { cnxn: id, forward });
             }
             None | Some(OpCode::Check) => self.refuse(now, id, Pending::Unknown { xid, op: header.op }),
             Some(op) => {
                 let ids = Arc::clone(&cnxn.ids);
-                if cnxn.pending.is_empty() || planted::is(Bug::ReadOvertakesWrite) {
+                let mut is_ready = cnxn.pending.is_empty();
+                if planted::is(Bug::ReadOvertakesWrite) {
+                    is_ready = true;
+                }
+                if is_ready {
                     counters.queues.read_at_once();
-                    self.answer_read(now, now, id.slot, xid, op, body, &ids, None);
+                    self.answer_read(now, id.slot, ReadRequest { since: now, xid, op, body, ids: &ids }, None);
                 } else {
                     let body = Bytes::copy_from_slice(body);
                     let reply_bytes = read::reply_bytes(tree, cnxn.dialect, op, &body);

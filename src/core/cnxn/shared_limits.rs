@@ -226,7 +226,10 @@ impl Cnxns {
             }
             let slot = self.measure_largest_watcher();
             let must_release = self.limits.watches.must_release(size, self.limits.largest_watcher);
-            let Some(slot) = slot.filter(|_| must_release) else { return };
+            if !must_release {
+                return;
+            }
+            let Some(slot) = slot else { return };
             self.watches.remove_all(slot);
             if let Some(cnxn) = self.slots.at_mut(slot) {
                 cnxn.abort(CloseReason::TooManyWatches);

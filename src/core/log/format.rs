@@ -354,9 +354,10 @@ pub fn walk_with_context<'a, E>(
         let Some((position, record, payload)) = found else { break };
         let zxid = Zxid(record.zxid.get());
         if previous.is_none() {
-            let Some(read) = SegmentLink::read(payload).filter(|_| record.kind.get() == Kind::Link as u32) else {
+            if record.kind.get() != Kind::Link as u32 {
                 break;
-            };
+            }
+            let Some(read) = SegmentLink::read(payload) else { break };
             previous = Some(read);
         } else if record.kind.get() == Kind::Txn as u32 && zxid > link.zxid {
             visit(Record { position, zxid, payload })?;
@@ -424,7 +425,7 @@ fn later_record(segment: &[u8], salt: u64, end: u64, durable_min: u64) -> Option
 pub fn link_of(head: &[u8], sequence: u64) -> Option<SegmentLink> {
     let header = SegmentHeader::read(head).ok().filter(|header| header.sequence() == sequence)?;
     let (record, payload) = record_at(head, header.salt(), FIRST_RECORD)?;
-    SegmentLink::read(payload).filter(|_| record.kind.get() == Kind::Link as u32)
+    if record.kind.get() == Kind::Link as u32 { SegmentLink::read(payload) } else { None }
 }
 
 /// The transaction of an incomplete next record, if there is one. Records from an earlier use of the file do not
@@ -456,7 +457,10 @@ fn record_at(segment: &[u8], salt: u64, position: u64) -> Option<(RecordHeader, 
     let bytes = segment.get(position as usize..)?;
     let header = RecordHeader::read(bytes, position)?;
     let payload = bytes[RECORD_HEADER_BYTES..].get(..header.payload_bytes.get() as usize)?;
-    let is_whole = header.checksum(salt, position, payload) == header.crc.get() || planted::is(Bug::ChecksumIgnored);
+    let mut is_whole = header.checksum(salt, position, payload) == header.crc.get();
+    if planted::is(Bug::ChecksumIgnored) {
+        is_whole = true;
+    }
     is_whole.then_some((header, payload))
 }
 

@@ -90,7 +90,10 @@ impl OrderingRequest {
     /// A request in the form in which learners forward it. `capture`: see [`Writes`].
     pub fn of_request(cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> OrderingRequest {
         let ForwardedRequest { session, cxid, op, body } = request;
-        if let (OP_CREATE_SESSION, 0, Some(timeout_ms)) = (op, cxid, body.first_chunk()) {
+        if op == OP_CREATE_SESSION
+            && cxid == 0
+            && let Some(timeout_ms) = body.first_chunk()
+        {
             return OrderingRequest::OpenSession {
                 cnxn,
                 timeout_ms: i32::from_be_bytes(*timeout_ms),

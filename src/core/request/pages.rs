@@ -88,7 +88,8 @@ impl AgeIndex {
         }
         self.children.insert((created, child.id()));
         if self.children.len() > max
-            && let (Some(&(oldest, _)), Some(&(youngest, _))) = (self.children.first(), self.children.last())
+            && let Some(&(oldest, _)) = self.children.first()
+            && let Some(&(youngest, _)) = self.children.last()
             && oldest < youngest
         {
             self.children.split_off(&(youngest, 0));
@@ -114,7 +115,7 @@ impl Pager {
 
     /// Uses the index of an earlier page, if it fits. It must be of the same history as `children`.
     pub fn reuse(&mut self, index: Arc<AgeIndex>, children: &LongList) {
-        let until = index.complete_until(children).filter(|_| index.from <= self.at);
+        let until = if index.from <= self.at { index.complete_until(children) } else { None };
         self.index = until.map(|until| (index, until));
     }
 

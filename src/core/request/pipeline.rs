@@ -451,12 +451,17 @@ impl Pipeline {
                 if valid && !sends_fence {
                     self.fence(session, fence::ANONYMOUS, wall);
                     // A retry waits only for the first fence. Otherwise every attempt could time out on slow disks.
-                    behind = fenced_at.filter(|_| self.is_committed(session)).unwrap_or(self.head.tree().zxid());
+                    behind = match fenced_at {
+                        Some(first_fence) if self.is_committed(session) => first_fence,
+                        _ => self.head.tree().zxid(),
+                    };
                     self.sessions.set_fenced_at(session, behind);
                 }
                 // A learner's own fence follows the session's earlier writes, so it need not wait for them here.
-                let is_early =
-                    valid && (sends_fence && self.is_committed(session) || planted::is(Bug::AttachedTooEarly));
+                let mut is_early = valid && sends_fence && self.is_committed(session);
+                if planted::is(Bug::AttachedTooEarly) {
+                    is_early = valid;
+                }
                 let behind = if is_early { self.committed } else { behind.max(self.committed) };
                 self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
             }
@@ -567,8 +572,11 @@ impl Pipeline {
         self.committed_tree = tree.clone();
         while self.own_writes.pop_front_if(|(first, _)| *first <= self.committed).is_some() {}
         self.session_undo.retain(|(zxid, session, before_ms)| {
-            let is_raise = || before_ms.is_some() && self.head.sessions().contains_key(session);
-            *zxid > self.committed || planted::is(Bug::SnapshotHasFirstTimeout) && is_raise()
+            let mut is_needed = *zxid > self.committed;
+            if planted::is(Bug::SnapshotHasFirstTimeout) {
+                is_needed |= before_ms.is_some() && self.head.sessions().contains_key(session);
+            }
+            is_needed
         });
         self.expiring.remove_while(|zxid| *zxid <= self.committed);
         let due = self.held.partition_point(|(zxid, _)| *zxid <= self.committed);

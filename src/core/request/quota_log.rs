@@ -35,10 +35,12 @@ impl QuotaLog {
     /// Records that a quota is exceeded. Returns the line to log, if one is due.
     pub fn line(&mut self, now: Instant, exceeded: &QuotaExceeded) -> Option<String> {
         let top = exceeded.quota_path.split('/').nth(1).unwrap_or_default();
-        if let Some(count) = self.refused.get_mut(top).filter(|_| exceeded.hard) {
-            *count += 1;
-        } else if exceeded.hard && self.refused.len() < QUOTAS_MAX {
-            self.refused.insert(top.to_owned(), 1);
+        if exceeded.hard {
+            if let Some(count) = self.refused.get_mut(top) {
+                *count += 1;
+            } else if self.refused.len() < QUOTAS_MAX {
+                self.refused.insert(top.to_owned(), 1);
+            }
         }
         let key = (exceeded.quota_path.clone(), exceeded.measure);
         let is_over = |at: Instant| now.since_ms(at) >= INTERVAL_MS;

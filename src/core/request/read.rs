@@ -198,7 +198,10 @@ impl Reader<'_> {
     /// A page leaves its watch only if it is the last one, which is not known yet. But a change meanwhile must not get
     /// lost, so each page of a long list leaves one.
     pub fn long_list(&mut self, op: &ReadOp<'_>, max: usize) -> Option<(LongList, ListFormat, Option<ListKey>)> {
-        let (path, watch, form) = ListFormat::of(op).ok()?.filter(|_| !self.has_much_data(op))?;
+        let (path, watch, form) = ListFormat::of(op).ok()??;
+        if self.has_much_data(op) {
+            return None;
+        }
         let parent =
             readable(self.tree, path, self.ids, self.rules).ok().filter(|parent| parent.child_count() > max)?;
         let is_names = matches!(form, ListFormat::Names { .. });
@@ -208,8 +211,10 @@ impl Reader<'_> {
         if watch {
             self.watches.watch_children(path, self.slot);
         }
-        let is_cached = !matches!(form, ListFormat::Detailed { .. });
-        let key = self.lists.key(path, parent, self.tree.zxid(), parent.child_count()).filter(|_| is_cached);
+        let key = match form {
+            ListFormat::Detailed { .. } => None,
+            _ => self.lists.key(path, parent, self.tree.zxid(), parent.child_count()),
+        };
         Some((parent.long_list(), form, key))
     }
 

@@ -250,7 +250,7 @@ impl Replica {
     /// Replaces the state, as with a snapshot of the leader. Nobody knows what happened in between, so no clients can
     /// be served from here on.
     pub fn replace(&mut self, data_tree: DataTree) {
-        if self.holds_clients() && planted::is(Bug::HeldAfterSnapshot) {
+        if planted::is(Bug::HeldAfterSnapshot) && self.holds_clients() {
             self.results.clear();
             self.data_tree = data_tree;
             return;
@@ -359,7 +359,10 @@ impl Replica {
     /// can end its session over any connection.
     pub fn relay(&mut self, cnxn: CnxnId, request: ForwardedRequest, ids: Vec<Id>) {
         let session = request.session;
-        let has_moved = self.owners.has_other_owner(session, cnxn) && !planted::is(Bug::MovedSessionWrites);
+        let mut has_moved = self.owners.has_other_owner(session, cnxn);
+        if planted::is(Bug::MovedSessionWrites) {
+            has_moved = false;
+        }
         let refused = |xid| Forward::Request(fence::refused_request(session, xid), Arc::default());
         if request.op == OpCode::Sync as i32 {
             return self.sync(cnxn, request);
@@ -434,7 +437,10 @@ impl Replica {
     pub fn commit(&mut self, logged: &LoggedTxn<'_>) -> Option<(u64, u64)> {
         let LoggedTxn { header, txn, digest } = logged;
         let is_upgrade = matches!(txn, Txn::CreateSession { .. }) && self.upgrading.contains_key(&header.session);
-        let is_ignored = is_upgrade || self.holds_clients() && planted::is(Bug::WritesRepeated);
+        let mut is_ignored = is_upgrade;
+        if planted::is(Bug::WritesRepeated) {
+            is_ignored |= self.holds_clients();
+        }
         let answered = if is_ignored { None } else { self.answered(header, txn) };
         match txn {
             Txn::CloseSession { .. } => self.forget_fence(header.session),
@@ -467,7 +473,10 @@ impl Replica {
             self.answer_own(header.session);
         }
         self.limit_held();
-        let expected = digest.filter(|_| self.digests)?;
+        if !self.digests {
+            return None;
+        }
+        let expected = (*digest)?;
         let matches = self.data_tree.accept_digest(expected);
         self.digest_check.record(matches);
         (!matches).then(|| (expected, self.data_tree.txn_digest()))
@@ -562,7 +571,11 @@ impl Replica {
         // A client ends its session over any connection. But a local one ends at once, before the answers to requests
         // that are still under way on the old connection.
         let may_end = op == WriteOp::CloseSession && !is_local;
-        if !owns && !may_end && !planted::is(Bug::MovedSessionWrites) {
+        let mut may_write = owns || may_end;
+        if planted::is(Bug::MovedSessionWrites) {
+            may_write = true;
+        }
+        if !may_write {
             return self.answers.push(OrderingReply::Close(cnxn));
         }
         if self.keeper == KeeperSupport::Nowhere && op.is_keeper_only() {

@@ -156,12 +156,14 @@ impl Reader<'_> {
     /// Sets a watch, unless it would have fired after `seen`. Then returns its event, if the client may read the znode.
     fn restore_one_shot(&mut self, watch: WatchKind, path: &str, seen: Zxid) -> Option<EventType> {
         let znode = self.tree.get(path);
+        let mut data_seen = seen;
+        if planted::is(Bug::WatchLostOnReconnect) {
+            data_seen = Zxid(i64::MAX);
+        }
         let missed = match (watch, znode.map(|znode| znode.meta())) {
             (WatchKind::Data | WatchKind::Child, None) => EventType::NodeDeleted,
             (WatchKind::Exist, Some(_)) => EventType::NodeCreated,
-            (WatchKind::Data, Some(meta)) if meta.mzxid > seen && !planted::is(Bug::WatchLostOnReconnect) => {
-                EventType::NodeDataChanged
-            }
+            (WatchKind::Data, Some(meta)) if meta.mzxid > data_seen => EventType::NodeDataChanged,
             (WatchKind::Child, Some(meta)) if meta.pzxid > seen => EventType::NodeChildrenChanged,
             (WatchKind::Data | WatchKind::Exist, _) => {
                 self.watches.watch_data(path, self.slot);

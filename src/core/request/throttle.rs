@@ -138,7 +138,13 @@ mod tests {
 
     /// How many of `count` connections are accepted at that time.
     fn admitted(throttle: &mut ConnectionThrottle, at: u64, count: usize, is_new: bool) -> usize {
-        (0..count).filter(|_| throttle.admits(Instant(at), is_new)).count()
+        let mut admitted = 0;
+        for _ in 0..count {
+            if throttle.admits(Instant(at), is_new) {
+                admitted += 1;
+            }
+        }
+        admitted
     }
 
     #[test]

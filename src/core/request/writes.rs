@@ -148,7 +148,10 @@ impl Writes {
     #[inline]
     pub fn prefetch(&self, tree: &Tree, prefetch: &mut Prefetch<'_>) {
         if self.precomputed.is_empty() {
-            return self.targets().for_each(|target| prefetch.add(tree.hash(target.path), target.is_new));
+            for target in self.targets() {
+                prefetch.add(tree.hash(target.path), target.is_new);
+            }
+            return;
         }
         for precomputed in &self.precomputed {
             precomputed.prefetch(prefetch);

@@ -220,7 +220,8 @@ impl<'a> Iterator for ChangesIter<'a> {
         let (path, rest) = self.paths.split_at(entry.path_bytes as usize);
         self.paths = rest;
         let open = Change::open(entry.zxid, entry.kind, path);
-        Some(match entry.is_guarded.then(|| self.acls.split_off_first()).flatten() {
+        let acls = if entry.is_guarded { self.acls.split_off_first() } else { None };
+        Some(match acls {
             Some((acl, parent_acl)) => Change { acl, parent_acl, ..open },
             None => open,
         })

@@ -105,7 +105,8 @@ mod tests {
         ) {
             let mut data_tree = DataTree::new();
             for (zxid, (kind, path, len, charset)) in (1..).zip(steps) {
-                let (path, data) = (path.into(), Some(vec![7; len].into()));
+                let path = path.into();
+                let data = Some(vec![7; len].into());
                 let txn = match kind {
                     0 => Txn::Delete { path, by_server: false },
                     1 => Txn::SetData { path, data, version: 1 },

@@ -45,8 +45,9 @@ impl DataTree {
         }
         let named = txns.iter().flat_map(|logged| logged.txn.applied_parts()).filter_map(Txn::path);
         self.revert_znodes(&before, named);
-        if !planted::is(Bug::SessionsNotRolledBack) {
-            self.sessions = sessions;
+        let replaced = std::mem::replace(&mut self.sessions, sessions);
+        if planted::is(Bug::SessionsNotRolledBack) {
+            self.sessions = replaced;
         }
         self.digest_log.retain(|(zxid, _)| *zxid <= before.zxid);
         for logged in txns.iter().take_while(|logged| logged.header.zxid <= last) {
@@ -135,9 +136,12 @@ mod tests {
             points.sort_unstable();
             let zxid = |at: usize| Zxid(100 + at as i64);
             let mut data_tree = DataTree::with_types(ExtendedTypes::On);
-            let (mut log, mut states, mut _reader) = (Vec::new(), Vec::new(), None);
+            let mut log = Vec::new();
+            let mut states = Vec::new();
+            let mut _reader = None;
             for (at, (txn, is_read)) in txns.iter().enumerate() {
-                let (session, mut payload) = (SessionId(1 + at as i64 % 2), Vec::new());
+                let session = SessionId(1 + at as i64 % 2);
+                let mut payload = Vec::new();
                 let header = TxnHeader { session, cxid: 0, zxid: zxid(at), time: WallMs(at as i64) };
                 LoggedTxn::encode_parts(&mut payload, &header, txn, None);
                 data_tree.apply(&header, txn);

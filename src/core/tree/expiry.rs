@@ -52,7 +52,9 @@ impl Expiries {
     /// Does nothing for other znodes.
     #[inline(never)]
     pub(super) fn insert(&mut self, path: &str, znode: Option<Znode<'_>>) {
-        self.0.extend(znode.and_then(Expiry::of).map(|expiry| (expiry, path.into())));
+        if let Some(expiry) = znode.and_then(Expiry::of) {
+            self.0.insert((expiry, path.into()));
+        }
     }
 
     #[inline(never)]

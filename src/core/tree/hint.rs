@@ -113,9 +113,10 @@ impl LookupHint {
     #[inline]
     pub fn of(hasher: PathHasher, path: &str, is_new: bool) -> LookupHint {
         let own = hasher.hash(path.as_bytes());
-        match is_new.then(|| path::split(path)).flatten() {
-            Some((parent, _)) => LookupHint::HashedNew { own, parent: hasher.hash(parent.as_bytes()) },
-            None => LookupHint::Hashed(own),
+        if is_new && let Some((parent, _)) = path::split(path) {
+            LookupHint::HashedNew { own, parent: hasher.hash(parent.as_bytes()) }
+        } else {
+            LookupHint::Hashed(own)
         }
     }
 

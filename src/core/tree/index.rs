@@ -78,7 +78,9 @@ fn hash(key: u64, path: &[u8]) -> u32 {
         let words = path[..path.len() - 1].as_chunks().0;
         hash = words.iter().fold(hash, |hash, words| fold(hash, u128::from_le_bytes(*words)));
         u128::from_le_bytes(*last)
-    } else if let (Some(first), Some(last)) = (path.first_chunk(), path.last_chunk()) {
+    } else if let Some(first) = path.first_chunk()
+        && let Some(last) = path.last_chunk()
+    {
         u128::from(u64::from_le_bytes(*first)) << 64 | u128::from(u64::from_le_bytes(*last))
     } else {
         path.iter().fold(0, |last: u64, byte| last << 8 | u64::from(*byte)).into()
@@ -297,7 +299,9 @@ mod tests {
     fn an_index_of_known_cells_finds_the_same() {
         for count in [0, 1, 100_000] {
             let mut cells = Unindexed::default();
-            (1..=count).for_each(|id: Id| cells.push(hash(7, &(id / 2).to_be_bytes()), id));
+            for id in 1..=count {
+                cells.push(hash(7, &Id::to_be_bytes(id / 2)), id);
+            }
             let mut same = BTreeSet::new();
             let mut index = Arc::new(Index::of(cells, |group| same.extend(group.to_vec())));
             assert!((2..count).all(|id| same.contains(&id)));

@@ -141,7 +141,9 @@ impl Loader {
         newest.tree.zxid = zxid;
         // The path of the root counts as "/".
         newest.tree.data_bytes += 1;
-        if let (Some(parent), None) = (newest.tree.get(ZOOKEEPER).map(|znode| znode.id), newest.tree.get(CONFIG)) {
+        if newest.tree.get(CONFIG).is_none()
+            && let Some(parent) = newest.tree.get(ZOOKEEPER).map(|znode| znode.id)
+        {
             let (_, name) = path::split(CONFIG).expect("a constant");
             let mut meta = Meta::created(Zxid::ZERO, WallMs(0), Owner::NONE);
             meta.aversion = -1;

@@ -193,12 +193,11 @@ impl Newest {
         self.sum_up(path, &znode);
         let view = &mut self.tree.view;
         // A znode that was deleted a short time ago still has its cell.
-        let id = match has_cell.then(|| view.find_hashed(path.as_bytes(), hash)).flatten() {
-            Some(deleted) => {
-                self.store.replace(view, deleted, znode.0);
-                deleted
-            }
-            None => self.store.add(view, Some(parent), hash, znode.0),
+        let id = if has_cell && let Some(deleted) = view.find_hashed(path.as_bytes(), hash) {
+            self.store.replace(view, deleted, znode.0);
+            deleted
+        } else {
+            self.store.add(view, Some(parent), hash, znode.0)
         };
         self.store.count_in_ancestors(view, id, 1);
         id

@@ -544,14 +544,14 @@ impl Decoder {
             sections.seals.push(self.check_seal(fields)?);
             sections.last = Some(zxid);
             sections.last_recorded = Some(zxid);
-            sections.renamed = Some(zxid).filter(|zxid| *zxid < self.zxid);
+            sections.renamed = (zxid < self.zxid).then_some(zxid);
         }
         let state = sections.renamed.unwrap_or(self.zxid);
         // Zxid 0 means that the writer had applied nothing since its start.
         if let Some((zxid, digest)) = recorded.filter(|(zxid, _)| *zxid > Zxid::ZERO && *zxid >= state) {
             sections.last_recorded = sections.last_recorded.max(Some(zxid));
             sections.any_digest = digest.map(|(_, digest)| digest);
-            sections.digest = digest.filter(|_| zxid == state);
+            sections.digest = if zxid == state { digest } else { None };
         }
         match fields.left() {
             0 => Ok(sections),

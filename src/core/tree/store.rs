@@ -358,8 +358,11 @@ impl View {
             None => self.cell(parent).first_child.load(Acquire),
         };
         loop {
+            if id == NONE {
+                return None;
+            }
             // Behind a cell that is later than this view are only later ones.
-            let cell = self.known(id).filter(|_| id != NONE)?;
+            let cell = self.known(id)?;
             if let Some(body) = self.shown_body(id, &guard) {
                 self.fetch_behind(cell);
                 return Some((id, body));

@@ -221,7 +221,9 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
             }
             Step::Multi(parts, fails) => {
                 let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
-                parts.extend(fails.then_some(None));
+                if fails {
+                    parts.push(None);
+                }
                 let mut changed = model.clone();
                 let before = state(&data_tree);
                 let (result, _) =
@@ -588,7 +590,8 @@ proptest! {
     #[test]
     fn hints_do_not_change_a_replay(multis in prop::collection::vec(prop::collection::vec(a_write(), 1..60), 1..6)) {
         let header = |at: usize| TxnHeader { session: SESSION, cxid: 0, zxid: Zxid(at as i64 + 1), time: WallMs(1) };
-        let (mut scratch, mut txns) = (DataTree::new(), Vec::new());
+        let mut scratch = DataTree::new();
+        let mut txns = Vec::new();
         for (at, mut steps) in multis.into_iter().enumerate() {
             steps.push(Step::Create(format!("/\u{e4}{at}"), None, false));
             let valid = |step| txn(scratch.tree(), step).inspect(|part| drop(scratch.apply(&header(at), part)));
@@ -596,8 +599,12 @@ proptest! {
             txns.push(Txn::Multi([&parts[..], &[Txn::Error { err: -1 }]].concat()));
             txns.extend(if at % 2 == 0 { vec![Txn::Multi(parts)] } else { parts });
         }
-        let (mut hints, mut with, mut without) = (TxnHints::default(), DataTree::new(), DataTree::new());
-        txns.iter().for_each(|txn| hints.push(txn));
+        let mut hints = TxnHints::default();
+        let mut with = DataTree::new();
+        let mut without = DataTree::new();
+        for txn in &txns {
+            hints.push(txn);
+        }
         for (at, txn) in txns.iter().enumerate() {
             let hints = hints.fetch(at, with.tree());
             assert_eq!(hints.len(), txn.applied_parts().len());

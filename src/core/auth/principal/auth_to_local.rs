@@ -117,7 +117,10 @@ impl Rule {
         }
         let invalid = || format!("Invalid rule: {text}");
         let (count, format) = enclosed(rest, "RULE:[", ']').and_then(|it| it.split_once(':')).ok_or_else(invalid)?;
-        let count = count.parse::<i32>().ok().filter(|_| !count.starts_with(['+', '-'])).ok_or_else(invalid)?;
+        if count.starts_with(['+', '-']) {
+            return Err(invalid());
+        }
+        let count = count.parse::<i32>().map_err(|_| invalid())?;
         let compile = |pattern| JavaRegex::new(pattern).map_err(|why| format!("in the pattern {pattern}, {why}"));
         let filter = enclosed(rest, "(", ')').map(compile).transpose()?;
         let substitution = match enclosed(rest, "s/", '/') {

@@ -173,7 +173,9 @@ impl Parser {
     /// Like [`Parser::take`], for an operator that needs no translation.
     fn copy(&mut self, operator: char) -> bool {
         let is_there = self.take(operator);
-        self.out.extend(is_there.then_some(operator));
+        if is_there {
+            self.out.push(operator);
+        }
         is_there
     }
 
@@ -282,7 +284,10 @@ impl Parser {
         }
         self.out.push_str(&counts);
         let least = counts.split(',').next().and_then(|least| least.parse().ok());
-        least.filter(|_| self.copy('}')).map(Some).ok_or_else(|| "a { begins no valid repetition".to_owned())
+        if least.is_none() || !self.copy('}') {
+            return Err("a { begins no valid repetition".to_owned());
+        }
+        Ok(least)
     }
 
     /// Translates a class after its `[`.

@@ -78,7 +78,9 @@ impl Shards {
 
     /// Commits all writes that the shards have taken.
     fn commit(&mut self) {
-        self.0.iter_mut().for_each(World::commit);
+        for world in &mut self.0 {
+            world.commit();
+        }
         self.run();
     }
 
@@ -115,7 +117,9 @@ impl World {
                 self.cnxns.count_output(id);
             }
             self.cnxns.ready.retain(|woken| *woken != slot);
-            self.cnxns.ready.extend((progress == Progress::Again).then_some(slot));
+            if progress == Progress::Again {
+                self.cnxns.ready.push(slot);
+            }
         }
         for ask in self.cnxns.take_ordering_requests() {
             self.pipeline.handle(self.now, WallMs(1), ask);

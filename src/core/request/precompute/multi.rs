@@ -56,7 +56,7 @@ impl PrecomputedParts {
 impl PrecomputedPart {
     #[inline]
     fn of(part: &WriteOp<'_>, hasher: PathHasher, digester: &PartialDigester) -> PrecomputedPart {
-        let partial = |path: &str, data| is_ascii(path.as_bytes()).then(|| digester.of(path, data)).flatten();
+        let partial = |path: &str, data| if is_ascii(path.as_bytes()) { digester.of(path, data) } else { None };
         let (lookup, partial) = match part {
             WriteOp::Create { path, flags, .. }
                 if CreateMode::from_wire(*flags).is_some_and(CreateMode::is_sequential) =>

@@ -97,7 +97,7 @@ impl BeforeSnapshot {
             let acl_of = |path| acls.get(path).copied().unwrap_or_else(|| snapshot.get(path).map(|znode| znode.acl()));
             let acl = acl_of(path.as_str());
             let parent_acl = path::split(path).and_then(|(parent, _)| acl_of(parent));
-            let shown = acl.or(parent_acl.filter(|_| kind == ChangeKind::Deleted));
+            let shown = if kind == ChangeKind::Deleted { acl.or(parent_acl) } else { acl };
             let is_complete = acl.is_some() || shown.is_some_and(AclList::is_open);
             if !is_complete || (parent_acl.is_none() && kind != ChangeKind::Data) {
                 recent.mark_incomplete(*zxid);

@@ -65,12 +65,18 @@ impl Volume {
             let mut parent = None;
             let mut own = prefixes.next().expect("a path is its own last prefix");
             for (level, next) in prefixes.enumerate() {
-                keys.extend((level < SUBTREE_LEVELS_MAX).then_some(own.wrapping_add(SUBTREE)));
+                if level < SUBTREE_LEVELS_MAX {
+                    keys.push(own.wrapping_add(SUBTREE));
+                }
                 parent = Some(own);
                 own = next;
             }
             keys.push(own);
-            keys.extend(parent.filter(|_| change.kind != ChangeKind::Data).map(|hash| hash.wrapping_add(CHILDREN)));
+            if change.kind != ChangeKind::Data
+                && let Some(parent) = parent
+            {
+                keys.push(parent.wrapping_add(CHILDREN));
+            }
         }
         keys.sort_unstable();
         keys.dedup();

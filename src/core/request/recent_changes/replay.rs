@@ -261,7 +261,9 @@ fn is_unchanged(tree: &Tree, watches: &[(&str, bool)], seen: Zxid) -> bool {
             if checked > CHECKED_ZNODES_MAX || !is_old(znode) {
                 return false;
             }
-            open.extend(is_recursive.then(|| znode.unsorted_children()).into_iter().flatten());
+            if is_recursive {
+                open.extend(znode.unsorted_children());
+            }
         }
         true
     })

@@ -58,7 +58,9 @@ fn finish(recent: &SharedRecent, mut replay: Replay) -> (Events, bool, usize) {
     let mut budget = crate::work::WorkBudget::unlimited();
     assert_eq!(replay.step(recent, &mut budget, &mut out), Ok(true));
     let mut r = Reader::new(&out);
-    while let (_length, ReplyHeader { xid: -1, zxid, .. }) = (r.int(), ReplyHeader::decode(&mut r).unwrap()) {
+    loop {
+        let _length = r.int();
+        let ReplyHeader { xid: -1, zxid, .. } = ReplyHeader::decode(&mut r).unwrap() else { break };
         let kind = r.int().unwrap();
         let _state = r.int();
         events.push((zxid.0, kind, r.required_string().unwrap().into_owned()));
@@ -170,13 +172,17 @@ fn the_history_covers_the_time_that_a_client_can_be_away() {
 fn a_replay_that_loses_changes_to_the_memory_limit_fails_once() {
     let recent = SharedRecent::default();
     let path = format!("/a/{}", "x".repeat(PATHS_BYTES_MAX));
-    let add = |zxid| recent.lock().add(Instant(1), Zxid(zxid), &changes(zxid, &[(ChangeKind::Data, &path)]));
-    (1..=20).for_each(add);
+    let add_all = |zxids| {
+        for zxid in zxids {
+            recent.lock().add(Instant(1), Zxid(zxid), &changes(zxid, &[(ChangeKind::Data, &path)]));
+        }
+    };
+    add_all(1..=20);
     let mut first = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
-    (21..=38).for_each(add);
+    add_all(21..=38);
     assert_eq!(first.step(&recent, &mut crate::work::WorkBudget::unlimited(), &mut Vec::new()), Err(HistoryLost));
     let second = begin(&recent, &changed_tree(), 1, [0, 20], WATCHES);
-    (39..=40).for_each(add);
+    add_all(39..=40);
     let (events, has_gap, _) = finish(&recent, second);
     let RecentChanges { bytes, forgotten, .. } = *recent.lock();
     assert!(bytes <= HISTORY_BYTES_MIN && has_gap && (1..20).contains(&forgotten.0));

@@ -95,7 +95,13 @@ impl Timeline {
             if mark.at_ms + AWAY_MAX_TIMEOUTS * timeout_ms < *term_end_ms.get_or_insert(mark.at_ms) {
                 return Some(mark.zxid);
             }
-            term_end_ms = term_end_ms.filter(|_| !mark.begins_term || planted::is(Bug::LeaderlessTimeCounted));
+            let mut begins_term = mark.begins_term;
+            if planted::is(Bug::LeaderlessTimeCounted) {
+                begins_term = false;
+            }
+            if begins_term {
+                term_end_ms = None;
+            }
         }
         None
     }

@@ -123,14 +123,14 @@ impl Replica {
         }
         for answer in unconfirmed {
             let cnxn = answer.to();
-            match session_of.get(&cnxn).filter(|_| matches!(answer, OrderingReply::Synced(_))) {
+            match session_of.get(&cnxn) {
                 // Leaders need no more of it.
-                Some((session, _)) => {
+                Some((session, _)) if matches!(answer, OrderingReply::Synced(_)) => {
                     let op = OpCode::Sync as i32;
                     let body = Default::default();
                     replica.sync(cnxn, ForwardedRequest { session: *session, cxid: 0, op, body });
                 }
-                None => replica.answers.push(OrderingReply::Undecided(cnxn)),
+                _ => replica.answers.push(OrderingReply::Undecided(cnxn)),
             }
         }
         replica.limit_held();
@@ -187,7 +187,9 @@ impl Replica {
     }
 
     fn continue_backlog(&mut self, backlog: Option<Box<Backlog>>) {
-        if let (ClientsState::Nobody(new), Some(backlog)) = (&mut self.audience, backlog) {
+        if let ClientsState::Nobody(new) = &mut self.audience
+            && let Some(backlog) = backlog
+        {
             *new = backlog;
         }
     }
@@ -257,7 +259,10 @@ impl Replica {
             !queue.is_empty()
         });
         // A new leader knows only the timeouts that sessions were opened with.
-        for (_, session) in self.owners.open().filter(|_| !planted::is(Bug::RenegotiatedTimeoutLost)) {
+        for (_, session) in self.owners.open() {
+            if planted::is(Bug::RenegotiatedTimeoutLost) {
+                continue;
+            }
             let opened_with = self.data_tree.sessions().get(&session);
             if let Some(timeout_ms) = self.renegotiated.get(&session).filter(|it| opened_with != Some(it)) {
                 self.touched.insert(session, *timeout_ms);
@@ -307,13 +312,20 @@ impl Replica {
         }
         let fenced_by = self.owners.take_fenced_by().into_iter();
         let elsewhere = fenced_by.map(|(session, server)| (session, CnxnId::of_absent_learner(server)));
-        let here = self.owners.open().filter(|_| !planted::is(Bug::OwnersLostOnPromotion));
+        let mut here: Vec<_> = self.owners.open().map(|(cnxn, session)| (session, cnxn)).collect();
+        if planted::is(Bug::OwnersLostOnPromotion) {
+            here.clear();
+        }
+        let owners = elsewhere.chain(here).collect();
+        let requests = self.unanswered().into_iter().map(OutstandingRequest::into_ask).collect();
+        let answers = self.take_replies();
+        let local = self.local.take();
         PromotedState {
             missed,
-            owners: elsewhere.chain(here.map(|(cnxn, session)| (session, cnxn))).collect(),
-            requests: self.unanswered().into_iter().map(OutstandingRequest::into_ask).collect(),
-            answers: self.take_replies(),
-            local: self.local.take().filter(|_| held),
+            owners,
+            requests,
+            answers,
+            local: if held { local } else { None },
             timeouts_ms: std::mem::take(&mut self.renegotiated),
             data_tree: std::mem::take(&mut self.data_tree),
         }

@@ -216,7 +216,9 @@ impl Replica {
         } else if is_owner {
             let xid = self.next_fence();
             self.owners.set_state(session, State::Fencing { xid, is_handshake });
-            self.answers.extend(is_handshake.then_some(OrderingReply::Revalidated { cnxn, session, valid }));
+            if is_handshake {
+                self.answers.push(OrderingReply::Revalidated { cnxn, session, valid });
+            }
             self.tell_leader(Forward::Request(fence::refused_request(session, xid), Arc::default()));
         }
     }
@@ -285,8 +287,12 @@ impl Replica {
             _ if state.is_handshake() && !(has_moved && self.owners.repeated.contains(&session)) => {
                 self.drop_forwarded(session);
             }
-            _ if planted::is(Bug::FenceIgnored) => {}
-            _ => self.evict(session),
+            _ => {
+                if planted::is(Bug::FenceIgnored) {
+                    return;
+                }
+                self.evict(session);
+            }
         }
     }
 

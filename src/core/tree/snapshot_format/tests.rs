@@ -321,13 +321,17 @@ proptest! {
         }
         let (before, during) = txns.split_at(before.min(txns.len()));
         let mut apache = DataTree::new();
-        before.iter().for_each(|(header, txn)| drop(apache.apply(header, txn)));
+        for (header, txn) in before {
+            apache.apply(header, txn);
+        }
         let zxid = apache.tree().zxid();
         let bytes = encode_fuzzy(&mut apache, during, pace);
         assert_same(&apache, &data_tree);
 
         let mut loaded = decode(&bytes, zxid).unwrap().data_tree;
-        during.iter().for_each(|(header, txn)| drop(loaded.apply(header, txn)));
+        for (header, txn) in during {
+            loaded.apply(header, txn);
+        }
         assert_same(&loaded, &data_tree);
     }
 
@@ -339,7 +343,8 @@ proptest! {
         }
         let bytes = encode(&SnapshotSource::of(&data_tree, true), Framing::File);
         let mut decoder = Decoder::new(Framing::File, data_tree.tree().zxid());
-        let (mut consumed, mut arrived) = (0, 0);
+        let mut consumed = 0;
+        let mut arrived = 0;
         while arrived < bytes.len() {
             arrived = bytes.len().min(arrived + piece);
             consumed += decoder.feed(&bytes[consumed..arrived]).unwrap();

@@ -73,7 +73,9 @@ fn a_body_is_freed_without_a_search_behind_each_pinned_version() {
     for version in 1..=WRITES as i32 {
         apply(&mut data_tree, &Txn::SetData { path: "/hot".into(), data: None, version });
         waiting.push_back((data_tree.tree().clone(), version));
-        if let Some((tree, version)) = (waiting.len() > WRITES / 10).then(|| waiting.pop_front()).flatten() {
+        if waiting.len() > WRITES / 10
+            && let Some((tree, version)) = waiting.pop_front()
+        {
             assert_eq!(tree.get("/hot").unwrap().version(), version);
         }
     }
@@ -197,10 +199,12 @@ fn stress() {
             if random.chance(5) {
                 old = old.xor(Some(version));
             }
-            for old in old.iter().filter(|_| random.chance(10)) {
-                check_all(&old.tree);
+            if let Some(old) = &old {
+                if random.chance(10) {
+                    check_all(&old.tree);
+                }
+                check_queue(old);
             }
-            old.iter().for_each(check_queue);
         }
     };
     thread::scope(|scope| {

@@ -153,10 +153,13 @@ impl Store {
             let exists = !view.newest_body(id).is_deleted();
             match body {
                 Some(body) => {
-                    revived.extend((!exists).then_some(id));
+                    if !exists {
+                        revived.push(id);
+                    }
                     self.replace(view, id, body);
                 }
-                None => created.extend(exists.then(|| (view.path(id), id))),
+                None if exists => created.push((view.path(id), id)),
+                None => {}
             }
         }
         for id in revived {
