@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::close_reason::CloseReason;
 use super::listing::{Content, ListReply, Listing};
 use super::read_samples::ReadSample;
-use super::state::Pending;
-use super::{Cnxns, large_replies, long_work, namespaces};
+use super::state::{Cnxn, Pending};
+use super::{Cnxns, Counters, Recorder, large_replies, long_work, namespaces};
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, ReplyHeader};
 use crate::proto::keeper::Dialect;
@@ -26,6 +26,18 @@ const ERROR_REPLY_BYTES: usize = 4 + 16;
 pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
 /// The work of a replay in the turn of its request. That completes one without events, once the index is there.
 const REPLAY_UNITS_AT_ONCE: usize = 512;
+
+/// A read that is not decoded yet.
+#[derive(Clone, Copy)]
+pub(super) struct ReadRequest<'a> {
+    /// When it arrived.
+    pub(super) since: Instant,
+    pub(super) xid: i32,
+    pub(super) op: OpCode,
+    pub(super) body: &'a [u8],
+    /// The client's identities at that time.
+    pub(super) ids: &'a [Id],
+}
 
 impl Cnxns {
     /// Answers the reads at the start of a connection's queue, from `tree` or from the newest version. With `tree`,
@@ -59,22 +71,13 @@ impl Cnxns {
                 }
                 Pending::Write { .. } => unreachable!("it is not ready"),
             };
-            self.answer_read(now, since, slot, xid, op, &body, &ids, tree);
+            self.answer_read(now, slot, ReadRequest { since, xid, op, body: &body, ids: &ids }, tree);
         }
     }
 
-    #[allow(clippy::too_many_arguments)] // The parts of a request, which both callers have separately.
-    pub(super) fn answer_read(
-        &mut self,
-        now: Instant,
-        since: Instant,
-        slot: Slot,
-        xid: i32,
-        op: OpCode,
-        body: &[u8],
-        ids: &[Id],
-        tree: Option<&Tree>,
-    ) {
+    /// Answers one read, from `tree` or from the newest version. A long reply is continued in later turns.
+    pub(super) fn answer_read(&mut self, now: Instant, slot: Slot, request: ReadRequest<'_>, tree: Option<&Tree>) {
+        let ReadRequest { since, xid, op, body, ids } = request;
         let Cnxns { tree: newest, watches, slots, settings, ready, counters, recent, lists, .. } = self;
         let Some(cnxn) = slots.at_mut(slot) else { return };
         if cnxn.is_overfull() {
@@ -84,59 +87,30 @@ impl Cnxns {
         }
         let tree = tree.unwrap_or(newest);
         let before = cnxn.out.len();
-        match ReadOp::decode_as(cnxn.dialect, op, body) {
-            Ok(asked) => {
-                let rules = &settings.rules;
-                let request_bytes_max = (cnxn.dialect == Dialect::Keeper)
-                    .then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
-                let mut reader =
-                    read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
-                let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
-                let in_steps = if let ReadOp::SetWatches(restored) = &asked
-                    && restored.is_persistent()
-                    && settings.watch_replay
-                {
-                    let mut replay = reader.replay(now, xid, restored, cnxn.timeout_ms());
-                    match replay.step(recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out) {
-                        Ok(true) => {
-                            cnxn.report_gap(&replay, counters);
-                            None
-                        }
-                        Ok(false) => Some(Content::Replay(Box::new(replay))),
-                        Err(HistoryLost) => {
-                            ready.push(slot);
-                            return cnxn.close(CloseReason::HistoryLost);
-                        }
-                    }
-                } else if let ReadOp::SetWatches(restored) = &asked
-                    // Later requests of the connection must find all these watches.
-                    && cnxn.pending.is_empty()
-                    && cnxn.listings.is_empty()
-                    && let Some(restore) = LongRestore::new(&reader, xid, restored)
-                {
-                    Some(Content::Restore(Box::new(restore)))
-                } else if let Some(list) = reader.long_list(&asked, LISTED_AT_ONCE_MAX) {
-                    Some(Content::List(Some(Box::new(ListReply::new(header, list, ids, rules, reader.lists)))))
-                } else if reader.answer(xid, &asked, &mut cnxn.out) {
-                    cnxn.report_limit(reader.exceeded);
+        let rules = &settings.rules;
+        let request_bytes_max =
+            (cnxn.dialect == Dialect::Keeper).then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
+        let reader = read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
+        match begin_reply(now, cnxn, reader, request, settings.watch_replay, counters) {
+            Ok(None) => {}
+            Ok(Some(content)) => {
+                if cnxn.listings.is_empty() {
+                    self.listings.push_back(cnxn.id);
+                }
+                let subject = if cnxn.dialect == Dialect::Keeper {
                     None
                 } else {
-                    Some(Content::Read(Box::new(LongRead::new(&reader, xid, cnxn.dialect, op, body))))
+                    large_replies::subject(op, body).map(Box::from)
                 };
-                if let Some(content) = in_steps {
-                    if cnxn.listings.is_empty() {
-                        self.listings.push_back(cnxn.id);
-                    }
-                    let subject =
-                        large_replies::subject(op, body).filter(|_| cnxn.dialect != Dialect::Keeper).map(Box::from);
-                    self.work.spend(long_work::read_units(tree, op, body, 0));
-                    let at = cnxn.out.len();
-                    cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
-                    return self.mind_watches();
-                }
+                self.work.spend(long_work::read_units(tree, op, body, 0));
+                let at = cnxn.out.len();
+                let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
+                cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
+                return self.mind_watches();
             }
-            Err(_) => {
-                reply::encode_header(&mut cnxn.out, xid, tree.zxid(), ErrorCode::MarshallingError.code());
+            Err(HistoryLost) => {
+                ready.push(slot);
+                return cnxn.close(CloseReason::HistoryLost);
             }
         }
         self.recorder.answered(cnxn, op, xid, tree.zxid(), since, now);
@@ -147,26 +121,77 @@ impl Cnxns {
             let job = || Job::Read(cnxn.session().unwrap_or_default(), path());
             self.work.spend_on(long_work::read_units(tree, op, body, bytes), job);
         }
-        if bytes >= large_replies::LARGE_REPLY_BYTES
-            && cnxn.dialect != Dialect::Keeper
-            && let Some(path) = large_replies::subject(op, body)
-        {
-            self.recorder.large_replies.record(now, cnxn.peer, op, path, bytes);
-        }
+        self.recorder.record_read(now, cnxn, request, bytes);
         // A reply without a body is an error, for example about a missing znode.
         if bytes > ERROR_REPLY_BYTES {
             counters.namespaces.read(op, body, bytes, |path| tree.get(path).is_some());
-        }
-        if let Some(path) = namespaces::path(op, body) {
-            self.recorder.reads.note(ReadSample {
-                session: cnxn.session().unwrap_or_default(),
-                path,
-                bytes: bytes as u32,
-            });
         }
         counters.ops.add(op, 1);
         counters.read(now.since_ms(since), bytes);
         ready.push(slot);
         self.mind_watches();
+    }
+}
+
+/// Appends the reply to the connection's output. Returns the rest of it instead, if it takes several steps.
+#[inline(always)]
+fn begin_reply(
+    now: Instant,
+    cnxn: &mut Cnxn,
+    mut reader: read::Reader<'_>,
+    request: ReadRequest<'_>,
+    watch_replay: bool,
+    counters: &mut Counters,
+) -> Result<Option<Content>, HistoryLost> {
+    let ReadRequest { xid, op, body, ids, .. } = request;
+    let zxid = reader.tree.zxid();
+    let decoded = ReadOp::decode_as(cnxn.dialect, op, body);
+    let Ok(read) = &decoded else {
+        reply::encode_header(&mut cnxn.out, xid, zxid, ErrorCode::MarshallingError.code());
+        return Ok(None);
+    };
+    if let ReadOp::SetWatches(watches) = read {
+        if watches.is_persistent() && watch_replay {
+            let mut replay = reader.replay(now, xid, watches, cnxn.timeout_ms());
+            let is_complete = replay.step(reader.recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out)?;
+            if !is_complete {
+                return Ok(Some(Content::Replay(Box::new(replay))));
+            }
+            cnxn.report_gap(&replay, counters);
+            return Ok(None);
+        }
+        // Later requests of the connection must find all these watches.
+        if cnxn.pending.is_empty()
+            && cnxn.listings.is_empty()
+            && let Some(restore) = LongRestore::new(&reader, xid, watches)
+        {
+            return Ok(Some(Content::Restore(Box::new(restore))));
+        }
+    }
+    if let Some(list) = reader.long_list(read, LISTED_AT_ONCE_MAX) {
+        let reply = ListReply::new(ReplyHeader { xid, zxid, err: 0 }, list, ids, reader.rules, reader.lists);
+        return Ok(Some(Content::List(Some(Box::new(reply)))));
+    }
+    if !reader.answer(xid, read, &mut cnxn.out) {
+        return Ok(Some(Content::Read(Box::new(LongRead::new(&reader, xid, cnxn.dialect, op, body)))));
+    }
+    cnxn.report_limit(reader.exceeded);
+    Ok(None)
+}
+
+impl Recorder {
+    /// Samples a read whose reply has `bytes`, and records the reply if it is large.
+    #[inline(always)]
+    fn record_read(&mut self, now: Instant, cnxn: &Cnxn, request: ReadRequest<'_>, bytes: usize) {
+        let ReadRequest { op, body, .. } = request;
+        if bytes >= large_replies::LARGE_REPLY_BYTES
+            && cnxn.dialect != Dialect::Keeper
+            && let Some(path) = large_replies::subject(op, body)
+        {
+            self.large_replies.record(now, cnxn.peer, op, path, bytes);
+        }
+        if let Some(path) = namespaces::path(op, body) {
+            self.reads.note(ReadSample { session: cnxn.session().unwrap_or_default(), path, bytes: bytes as u32 });
+        }
     }
 }

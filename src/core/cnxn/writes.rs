@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::Cnxns;
-use super::state::Pending;
+use super::audit::Audit;
+use super::state::{Cnxn, Pending};
 use crate::proto::frame::Request;
 use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
@@ -62,12 +63,7 @@ impl Cnxns {
                 break;
             }
         }
-        if let Some(mut spent) = cnxn.charge.take()
-            && let Some(Pending::Write { charge, .. }) = cnxn.pending.get_mut(before)
-        {
-            spent.spend();
-            *charge = Some(spent);
-        }
+        cnxn.spend_charge(before);
         let is_alone = before == 0 && count == 1;
         cnxn.single_writes = if is_alone { cnxn.single_writes.saturating_add(1) } else { 0 };
         let session = cnxn.session().expect("only connections with a session send requests");
@@ -79,16 +75,34 @@ impl Cnxns {
             writes.precompute();
         }
         if dialect == Dialect::Keeper || self.recorder.audit.is_some() {
-            for (request, pending) in writes.iter().zip(cnxn.pending.range_mut(before..)) {
-                if let Pending::Write { op, form, .. } = pending {
-                    *form = KeeperReplyFormat::of(*op, &request.op);
-                }
-                if let Some(audit) = &mut self.recorder.audit {
-                    audit.asked(now, cnxn.peer.ip(), &request);
-                }
-            }
+            cnxn.inspect_writes(now, before, &writes, &mut self.recorder.audit);
         }
         self.asks.push(OrderingRequest::Writes(writes));
         count
+    }
+}
+
+impl Cnxn {
+    /// Spends the permits of the rate limits, and keeps them with the pending write at index `first` until its result.
+    #[inline(always)]
+    fn spend_charge(&mut self, first: usize) {
+        if let Some(mut spent) = self.charge.take()
+            && let Some(Pending::Write { charge, .. }) = self.pending.get_mut(first)
+        {
+            spent.spend();
+            *charge = Some(spent);
+        }
+    }
+
+    /// Decodes the pending writes from index `first` on, for the format of their replies and for the audit log.
+    fn inspect_writes(&mut self, now: Instant, first: usize, writes: &Writes, audit: &mut Option<Audit>) {
+        for (request, pending) in writes.iter().zip(self.pending.range_mut(first..)) {
+            if let Pending::Write { op, form, .. } = pending {
+                *form = KeeperReplyFormat::of(*op, &request.op);
+            }
+            if let Some(audit) = audit {
+                audit.asked(now, self.peer.ip(), &request);
+            }
+        }
     }
 }

@@ -130,42 +130,28 @@ impl LongRead {
     /// Appends one step of the reply's body. Returns whether that was the last.
     fn put_some(
         &mut self,
-        shard: ShardState<'_>,
+        mut shard: ShardState<'_>,
         budget: &mut WorkBudget,
         out: &mut Vec<u8>,
     ) -> Result<bool, ErrorCode> {
-        let LongRead { tree, ids, rules, body, .. } = self;
-        let dialect = self.dialect;
-        let is_multi = self.op == OpCode::MultiRead;
-        let ShardState { watches, lists, recent, .. } = shard;
-        let slot = self.slot;
-        let request_bytes_max = self.request_bytes_max;
-        let mut reader = Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
-        let fail = |code, error, out: &mut Vec<u8>| match is_multi {
-            true => {
-                read::put_failed_part(dialect, code, error, out);
-                Ok(())
-            }
-            false => Err(error),
-        };
         let end = out.len() + BYTES_PER_STEP;
         while out.len() < end && !budget.is_spent() {
             let before = out.len();
             match std::mem::replace(&mut self.part, Part::None) {
-                Part::List(code, mut list) => match list.step(budget, ids, rules) {
+                Part::List(code, mut list) => match list.step(budget, &self.ids, &self.rules) {
                     Ok(false) => {
                         self.part = Part::List(code, list);
                         break;
                     }
                     Ok(true) => {
-                        if is_multi {
+                        if self.is_multi() {
                             MultiHeader { op: code as i32, done: false, err: 0 }.encode(out);
                         }
                         let (names, _, data) = list.finish_without_data();
                         out.put_raw(&names);
                         self.part = Part::Data(Box::new(data));
                     }
-                    Err(error) => fail(code, error, out)?,
+                    Err(error) => self.fail_part(code, error, out)?,
                 },
                 Part::Data(mut data) => {
                     if data.put_next(out) {
@@ -173,36 +159,67 @@ impl LongRead {
                     }
                 }
                 Part::None => {
-                    let Some((code, mut op)) = next_part(dialect, self.op, body, &mut self.next) else {
-                        if is_multi {
+                    if !self.begin_part(&mut shard, out)? {
+                        if self.is_multi() {
                             MultiHeader::END.encode(out);
                         }
                         return Ok(true);
-                    };
-                    let Some((path, _, form)) = ListFormat::of(&op)? else {
-                        if let Some(watch) = op.watch_flag() {
-                            *watch = false;
-                        }
-                        reader.part(dialect, code, &op, out);
-                        budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
-                        continue;
-                    };
-                    match read::readable(tree, path, ids, rules) {
-                        Ok(parent) => {
-                            self.children += parent.child_count();
-                            if is_multi && self.children > MULTI_READ_CHILDREN_MAX {
-                                self.exceeded = Some(ReadLimit::Children);
-                                return Err(ErrorCode::BadArguments);
-                            }
-                            self.part = Part::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
-                        }
-                        Err(error) => fail(code, error, out)?,
                     }
                 }
             }
             budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
         }
         Ok(false)
+    }
+
+    /// Begins the next part if it is a list, and appends any other part as a whole. Returns false if none is left.
+    fn begin_part(&mut self, shard: &mut ShardState<'_>, out: &mut Vec<u8>) -> Result<bool, ErrorCode> {
+        let Some((code, mut op)) = next_part(self.dialect, self.op, &self.body, &mut self.next) else {
+            return Ok(false);
+        };
+        let Some((path, _, form)) = ListFormat::of(&op)? else {
+            if let Some(watch) = op.watch_flag() {
+                *watch = false;
+            }
+            let mut reader = Reader {
+                tree: &self.tree,
+                watches: shard.watches,
+                lists: shard.lists,
+                recent: shard.recent,
+                slot: self.slot,
+                ids: &self.ids,
+                rules: &self.rules,
+                request_bytes_max: self.request_bytes_max,
+                exceeded: None,
+            };
+            reader.part(self.dialect, code, &op, out);
+            return Ok(true);
+        };
+        match read::readable(&self.tree, path, &self.ids, &self.rules) {
+            Ok(parent) => {
+                self.children += parent.child_count();
+                if self.is_multi() && self.children > MULTI_READ_CHILDREN_MAX {
+                    self.exceeded = Some(ReadLimit::Children);
+                    return Err(ErrorCode::BadArguments);
+                }
+                self.part = Part::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
+            }
+            Err(error) => self.fail_part(code, error, out)?,
+        }
+        Ok(true)
+    }
+
+    /// A multiRead reports the error in its part. Any other read fails as a whole.
+    fn fail_part(&self, code: OpCode, error: ErrorCode, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        if !self.is_multi() {
+            return Err(error);
+        }
+        read::put_failed_part(self.dialect, code, error, out);
+        Ok(())
+    }
+
+    fn is_multi(&self) -> bool {
+        self.op == OpCode::MultiRead
     }
 }
 

@@ -395,11 +395,8 @@ impl Pipeline {
             }
             OrderingRequest::OpenSession { cnxn, timeout_ms, session } => {
                 let session = session.unwrap_or_else(|| self.sessions.allocate());
-                self.sessions.insert(session, timeout_ms, Some(cnxn), now);
-                let header = self.next_header(session, 0, wall);
-                let opened = SessionChange::Opened { session, timeout_ms };
                 let asker = Requester { to: Some((cnxn, 0)), before: None };
-                self.propose(header, &Txn::CreateSession { timeout_ms }, LookupHint::Unknown, asker, opened);
+                self.create_session(now, wall, cnxn, session, timeout_ms, asker);
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password }
                 if password == session::password(session) && self.is_local(session) =>
@@ -411,60 +408,9 @@ impl Pipeline {
                 }
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password } => {
-                let attached = if password == session::password(session) {
-                    self.sessions.attach(session, timeout_ms, cnxn, now)
-                } else {
-                    Err(SessionError::Expired)
-                };
-                if let Ok(Some(before)) = attached
-                    && !before.is_learner()
-                {
-                    self.answers.push(OrderingReply::Close(before));
-                }
-                if attached.is_ok() && self.shares {
-                    self.log_longer_timeout(session, timeout_ms, wall);
-                    self.fence(session, fence::xid(self.sessions.server(), 0), wall);
-                } else if self.shares {
-                    // A later leader may have this session, so this one first makes sure that it still leads.
-                    let expired = OrderingReply::Attached { cnxn, session: None };
-                    return self.answers_to_learners.push((self.head.tree().zxid(), expired));
-                }
-                let attached = OrderingReply::Attached { cnxn, session: attached.is_ok().then_some(session) };
-                if planted::is(Bug::AttachedTooEarly) {
-                    return self.answers.push(attached);
-                }
-                self.answer_once_committed(attached);
+                self.attach(now, wall, cnxn, session, timeout_ms, &password);
             }
-            OrderingRequest::Revalidate { cnxn, revalidation: Revalidation { session, timeout_ms, sends_fence } } => {
-                let fenced_at = self.sessions.fenced_at(session);
-                let attached = self.sessions.attach(session, timeout_ms, cnxn, now);
-                if let Ok(Some(before)) = attached
-                    && !before.is_learner()
-                {
-                    self.answers.push(OrderingReply::Moved(before));
-                }
-                let valid = attached.is_ok();
-                if valid {
-                    self.log_longer_timeout(session, timeout_ms, wall);
-                }
-                let mut behind = self.head.tree().zxid();
-                if valid && !sends_fence {
-                    self.fence(session, fence::ANONYMOUS, wall);
-                    // A retry waits only for the first fence. Otherwise every attempt could time out on slow disks.
-                    behind = match fenced_at {
-                        Some(first_fence) if self.is_committed(session) => first_fence,
-                        _ => self.head.tree().zxid(),
-                    };
-                    self.sessions.set_fenced_at(session, behind);
-                }
-                // A learner's own fence follows the session's earlier writes, so it need not wait for them here.
-                let mut is_early = valid && sends_fence && self.is_committed(session);
-                if planted::is(Bug::AttachedTooEarly) {
-                    is_early = valid;
-                }
-                let behind = if is_early { self.committed } else { behind.max(self.committed) };
-                self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
-            }
+            OrderingRequest::Revalidate { cnxn, revalidation } => self.revalidate(now, wall, cnxn, revalidation),
             // In an ensemble, the leader first makes sure that it still leads.
             OrderingRequest::Sync { cnxn, .. } if self.shares => {
                 self.answers_to_learners.push((self.head.tree().zxid(), OrderingReply::Synced(cnxn)));
@@ -473,13 +419,99 @@ impl Pipeline {
             OrderingRequest::TouchedAtLearner(at, touched) => self.renegotiate(at, touched),
             OrderingRequest::Disconnected(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
             OrderingRequest::Lease(_) => {}
-            OrderingRequest::Touch(touched) => {
-                for (session, heard) in touched {
-                    self.sessions.touch(session, heard);
-                    if let Some(local) = &mut self.local {
-                        local.touch(session, heard);
-                    }
-                }
+            OrderingRequest::Touch(touched) => self.touch(touched),
+        }
+    }
+
+    /// Proposes the transaction that opens a global session.
+    fn create_session(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        cnxn: CnxnId,
+        session: SessionId,
+        timeout_ms: i32,
+        asker: Requester,
+    ) {
+        self.sessions.insert(session, timeout_ms, Some(cnxn), now);
+        let header = self.next_header(session, 0, wall);
+        let opened = SessionChange::Opened { session, timeout_ms };
+        self.propose(header, &Txn::CreateSession { timeout_ms }, LookupHint::Unknown, asker, opened);
+    }
+
+    /// Moves a global session to a new connection at this server.
+    fn attach(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        cnxn: CnxnId,
+        session: SessionId,
+        timeout_ms: i32,
+        password: &[u8],
+    ) {
+        let attached = if password == session::password(session) {
+            self.sessions.attach(session, timeout_ms, cnxn, now)
+        } else {
+            Err(SessionError::Expired)
+        };
+        if let Ok(Some(before)) = attached
+            && !before.is_learner()
+        {
+            self.answers.push(OrderingReply::Close(before));
+        }
+        if attached.is_ok() && self.shares {
+            self.log_longer_timeout(session, timeout_ms, wall);
+            self.fence(session, fence::xid(self.sessions.server(), 0), wall);
+        } else if self.shares {
+            // A later leader may have this session, so this one first makes sure that it still leads.
+            let expired = OrderingReply::Attached { cnxn, session: None };
+            return self.answers_to_learners.push((self.head.tree().zxid(), expired));
+        }
+        let attached = OrderingReply::Attached { cnxn, session: attached.is_ok().then_some(session) };
+        if planted::is(Bug::AttachedTooEarly) {
+            return self.answers.push(attached);
+        }
+        self.answer_once_committed(attached);
+    }
+
+    /// Moves a session to a learner. `cnxn` stands for its link.
+    fn revalidate(&mut self, now: Instant, wall: WallMs, cnxn: CnxnId, revalidation: Revalidation) {
+        let Revalidation { session, timeout_ms, sends_fence } = revalidation;
+        let fenced_at = self.sessions.fenced_at(session);
+        let attached = self.sessions.attach(session, timeout_ms, cnxn, now);
+        if let Ok(Some(before)) = attached
+            && !before.is_learner()
+        {
+            self.answers.push(OrderingReply::Moved(before));
+        }
+        let valid = attached.is_ok();
+        if valid {
+            self.log_longer_timeout(session, timeout_ms, wall);
+        }
+        let mut behind = self.head.tree().zxid();
+        if valid && !sends_fence {
+            self.fence(session, fence::ANONYMOUS, wall);
+            // A retry waits only for the first fence. Otherwise every attempt could time out on slow disks.
+            behind = match fenced_at {
+                Some(first_fence) if self.is_committed(session) => first_fence,
+                _ => self.head.tree().zxid(),
+            };
+            self.sessions.set_fenced_at(session, behind);
+        }
+        // A learner's own fence follows the session's earlier writes, so it need not wait for them here.
+        let mut is_early = valid && sends_fence && self.is_committed(session);
+        if planted::is(Bug::AttachedTooEarly) {
+            is_early = valid;
+        }
+        let behind = if is_early { self.committed } else { behind.max(self.committed) };
+        self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
+    }
+
+    fn touch(&mut self, touched: Vec<(SessionId, Instant)>) {
+        for (session, heard) in touched {
+            self.sessions.touch(session, heard);
+            if let Some(local) = &mut self.local {
+                local.touch(session, heard);
             }
         }
     }
@@ -655,42 +687,11 @@ impl Pipeline {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let xid = sent.xid;
         let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
-        let checked = self.check_session(session, cnxn, || local::makes_ephemeral(&op));
-        match checked {
-            // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
-            // before the answers to requests that are still under way on the old connection.
-            Err(SessionError::Moved) if op == WriteOp::CloseSession && !self.is_local(session) => {}
-            // A learner waits for a transaction, even if the request fails.
-            Err(SessionError::Moved) if cnxn.is_learner() => {
-                return self.refuse(session, xid, wall, asker, ErrorCode::SessionMoved);
-            }
-            Err(SessionError::Moved) => return self.answers.push(OrderingReply::Close(cnxn)),
-            Err(SessionError::Expired) => return self.refuse(session, xid, wall, asker, ErrorCode::SessionExpired),
-            Ok(()) if self.keeper != KeeperSupport::Everywhere && prepare::ends_apache_before_3_7(&op) => {
-                return self.refuse(session, xid, wall, asker, ErrorCode::BadArguments);
-            }
-            Ok(()) if self.serves_3_4 && op.is_newer_than_3_4() => {
-                return self.refuse(session, xid, wall, asker, ErrorCode::Unimplemented);
-            }
+        match self.admit_write(now, wall, cnxn, session, &op) {
             Ok(()) => {}
-        }
-        match self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, &op)) {
-            Admission::Plain => {}
-            Admission::Refused => {
-                return self.refuse(session, xid, wall, asker, ErrorCode::EphemeralOnLocalSession);
-            }
-            Admission::Upgraded(timeout_ms) => {
-                self.sessions.insert(session, timeout_ms, Some(cnxn), now);
-                let header = self.next_header(session, 0, wall);
-                let opened = SessionChange::Opened { session, timeout_ms };
-                self.propose(
-                    header,
-                    &Txn::CreateSession { timeout_ms },
-                    LookupHint::Unknown,
-                    Requester::default(),
-                    opened,
-                );
-            }
+            // Only a learner waits for a transaction even if its session has moved.
+            Err(ErrorCode::SessionMoved) if !cnxn.is_learner() => return self.answers.push(OrderingReply::Close(cnxn)),
+            Err(code) => return self.refuse(session, xid, wall, asker, code),
         }
         let rules = self.rules;
         let mut exceeded = Vec::new();
@@ -735,6 +736,39 @@ impl Pipeline {
         for line in exceeded.iter().filter_map(|exceeded| self.quota_log.line(now, exceeded)) {
             tracing::warn!("{line}");
         }
+    }
+
+    /// Checks that the session may send this write, and that all members can apply it. Makes a local session global if
+    /// the write needs that.
+    #[inline(always)]
+    fn admit_write(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        cnxn: CnxnId,
+        session: SessionId,
+        op: &WriteOp<'_>,
+    ) -> Result<(), ErrorCode> {
+        match self.check_session(session, cnxn, || local::makes_ephemeral(op)) {
+            // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
+            // before the answers to requests that are still under way on the old connection.
+            Err(SessionError::Moved) if *op == WriteOp::CloseSession && !self.is_local(session) => {}
+            Err(SessionError::Moved) => return Err(ErrorCode::SessionMoved),
+            Err(SessionError::Expired) => return Err(ErrorCode::SessionExpired),
+            Ok(()) if self.keeper != KeeperSupport::Everywhere && prepare::ends_apache_before_3_7(op) => {
+                return Err(ErrorCode::BadArguments);
+            }
+            Ok(()) if self.serves_3_4 && op.is_newer_than_3_4() => return Err(ErrorCode::Unimplemented),
+            Ok(()) => {}
+        }
+        match self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, op)) {
+            Admission::Plain => {}
+            Admission::Refused => return Err(ErrorCode::EphemeralOnLocalSession),
+            Admission::Upgraded(timeout_ms) => {
+                self.create_session(now, wall, cnxn, session, timeout_ms, Requester::default());
+            }
+        }
+        Ok(())
     }
 
     /// Whether the session and its logged timeout are the same in the committed state as in the head.

@@ -194,95 +194,30 @@ pub fn prepare<'a>(
     exceeded: &mut Vec<QuotaExceeded>,
     found: &mut LookupHint,
 ) -> Result<Txn<'a>, ErrorCode> {
-    Ok(match op {
-        WriteOp::Create { op, path, data, acl, flags, ttl_ms } => {
-            let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
-            check_ttl(head.extended_types(), mode, ttl_ms)?;
-            let (path, acl, parent) = prepare_create(head, path, (*found, checked), acl, mode, ids, rules)?;
-            let hash = found.hash(head.tree(), &path);
-            let vacancy = check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(exceeded))?;
-            if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
-                return Err(ErrorCode::BadArguments);
-            }
-            *found = LookupHint::Vacant(vacancy);
-            Txn::Create {
-                path,
-                data,
-                acl,
-                // The opcode, not the flag, makes a znode a container.
-                kind: match op {
-                    OpCode::CreateContainer => CreateKind::Container,
-                    OpCode::CreateTtl => CreateKind::Ttl(ttl_ms),
-                    _ => CreateKind::Plain { ephemeral: mode.is_ephemeral() },
-                },
-                with_stat: !matches!(op, OpCode::Create | OpCode::CreateIfMissing),
-                parent_cversion: parent.children_meta().cversion.wrapping_add(1),
-            }
-        }
-        WriteOp::Delete { path, version } => {
-            if !checked.path {
-                check_path_shape(&path)?;
-            }
-            let hash = found.hash(head.tree(), &path);
-            let (parent, node) = parent_and_node(head, &path, hash)?;
-            rules.check_acl(parent, perms::DELETE, ids)?;
-            let node = node.ok_or(ErrorCode::NoNode)?;
-            check_version(version, node.version())?;
-            if node.child_count() > 0 {
-                return Err(ErrorCode::NotEmpty);
-            }
-            *found = LookupHint::Znode(node.id(), hash);
-            Txn::Delete { path, by_server: false }
-        }
-        WriteOp::SetData { path, data, version } => {
-            let hash = found.hash(head.tree(), &path);
-            let node = valid_node(head, &path, hash)?;
-            check_set_data(head, node, &path, data.as_deref(), ids, rules, Caller::General(exceeded))?;
-            let version = check_version(version, node.version())?;
-            *found = LookupHint::Znode(node.id(), hash);
-            Txn::SetData { path, data, version }
-        }
-        WriteOp::SetAcl { path, acl, version } => {
-            path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
-            let acl = fix_up_acl(acl.as_ref(), ids, rules)?;
-            let node = head.get(&path).ok_or(ErrorCode::NoNode)?;
-            rules.check_acl(node, perms::ADMIN, ids)?;
-            let version = check_version(version, node.meta().aversion)?;
-            Txn::SetAcl { path, acl, version }
-        }
-        WriteOp::Check { path, version } => {
-            let node = valid_node(head, &path, found.hash(head.tree(), &path))?;
-            rules.check_acl(node, perms::READ, ids)?;
-            // Apache logs the next version, which nothing reads.
-            let version = check_version(version, node.version())?;
-            Txn::Check { path, version }
-        }
+    let validator = Validator { head, checked, ids, rules, exceeded, found };
+    match op {
+        WriteOp::Create { op, path, data, acl, flags, ttl_ms } => validator.create(op, path, data, acl, flags, ttl_ms),
+        WriteOp::Delete { path, version } => validator.delete(path, version),
+        WriteOp::SetData { path, data, version } => validator.set_data(path, data, version),
+        WriteOp::SetAcl { path, acl, version } => validator.set_acl(path, acl, version),
+        WriteOp::Check { path, version } => validator.check(path, version),
         // A standalone server has no members to change.
-        WriteOp::Reconfig(_) if rules.reconfig => return Err(ErrorCode::Unimplemented),
-        WriteOp::Reconfig(_) => return Err(ErrorCode::ReconfigDisabled),
+        WriteOp::Reconfig(_) if rules.reconfig => Err(ErrorCode::Unimplemented),
+        WriteOp::Reconfig(_) => Err(ErrorCode::ReconfigDisabled),
         WriteOp::Configure(text) => {
             let node = head.get(tree::CONFIG).ok_or(ErrorCode::NoNode)?;
             rules.check_acl(node, perms::WRITE, ids)?;
-            Txn::Reconfig { path: tree::CONFIG.into(), data: Some(text.into_bytes().into()), version: -1 }
+            Ok(Txn::Reconfig { path: tree::CONFIG.into(), data: Some(text.into_bytes().into()), version: -1 })
         }
-        WriteOp::Refused(code) => return Err(code),
-        WriteOp::CheckMissing { path, version } => {
-            path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
-            if let Some(node) = head.tree().lookup(&path, found.hash(head.tree(), &path)) {
-                rules.check_acl(node, perms::READ, ids)?;
-                if check_version(version, node.meta().version).is_ok() {
-                    return Err(ErrorCode::NodeExists);
-                }
-            }
-            Txn::Check { path, version }
-        }
+        WriteOp::Refused(code) => Err(code),
+        WriteOp::CheckMissing { path, version } => validator.check_missing(path, version),
         WriteOp::CheckStat { path, version, stat } => {
             let check = WriteOp::Check { path: path.clone(), version };
             let txn = prepare_outlined(head, check, checked, ids, rules, exceeded, found)?;
             if !is_as_expected(&stat, &valid_node(head, &path, found.hash(head.tree(), &path))?.stat()) {
                 return Err(ErrorCode::BadVersion);
             }
-            txn
+            Ok(txn)
         }
         WriteOp::Multi(_)
         | WriteOp::TryDelete { .. }
@@ -290,7 +225,117 @@ pub fn prepare<'a>(
         | WriteOp::KeeperFeatures(_)
         | WriteOp::GetEphemerals { .. }
         | WriteOp::CloseSession => unreachable!("these are taken apart"),
-    })
+    }
+}
+
+/// The arguments of [`prepare`], with one method for each kind of write.
+struct Validator<'v> {
+    head: &'v DataTree,
+    checked: Checked,
+    ids: &'v [Id],
+    rules: &'v Rules,
+    exceeded: &'v mut Vec<QuotaExceeded>,
+    found: &'v mut LookupHint,
+}
+
+impl Validator<'_> {
+    #[inline(always)]
+    fn create<'a>(
+        self,
+        op: OpCode,
+        path: Cow<'a, str>,
+        data: Option<Cow<'a, [u8]>>,
+        acl: Option<AclList>,
+        flags: i32,
+        ttl_ms: i64,
+    ) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, checked, ids, rules, .. } = self;
+        let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
+        check_ttl(head.extended_types(), mode, ttl_ms)?;
+        let (path, acl, parent) = prepare_create(head, path, (*self.found, checked), acl, mode, ids, rules)?;
+        let hash = self.found.hash(head.tree(), &path);
+        let vacancy = check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(self.exceeded))?;
+        if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
+            return Err(ErrorCode::BadArguments);
+        }
+        *self.found = LookupHint::Vacant(vacancy);
+        Ok(Txn::Create {
+            path,
+            data,
+            acl,
+            // The opcode, not the flag, makes a znode a container.
+            kind: match op {
+                OpCode::CreateContainer => CreateKind::Container,
+                OpCode::CreateTtl => CreateKind::Ttl(ttl_ms),
+                _ => CreateKind::Plain { ephemeral: mode.is_ephemeral() },
+            },
+            with_stat: !matches!(op, OpCode::Create | OpCode::CreateIfMissing),
+            parent_cversion: parent.children_meta().cversion.wrapping_add(1),
+        })
+    }
+
+    #[inline(always)]
+    fn delete<'a>(self, path: Cow<'a, str>, version: i32) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, checked, ids, rules, .. } = self;
+        if !checked.path {
+            check_path_shape(&path)?;
+        }
+        let hash = self.found.hash(head.tree(), &path);
+        let (parent, node) = parent_and_node(head, &path, hash)?;
+        rules.check_acl(parent, perms::DELETE, ids)?;
+        let node = node.ok_or(ErrorCode::NoNode)?;
+        check_version(version, node.version())?;
+        if node.child_count() > 0 {
+            return Err(ErrorCode::NotEmpty);
+        }
+        *self.found = LookupHint::Znode(node.id(), hash);
+        Ok(Txn::Delete { path, by_server: false })
+    }
+
+    #[inline(always)]
+    fn set_data<'a>(self, path: Cow<'a, str>, data: Option<Cow<'a, [u8]>>, version: i32) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, ids, rules, .. } = self;
+        let hash = self.found.hash(head.tree(), &path);
+        let node = valid_node(head, &path, hash)?;
+        check_set_data(head, node, &path, data.as_deref(), ids, rules, Caller::General(self.exceeded))?;
+        let version = check_version(version, node.version())?;
+        *self.found = LookupHint::Znode(node.id(), hash);
+        Ok(Txn::SetData { path, data, version })
+    }
+
+    #[inline(always)]
+    fn set_acl<'a>(self, path: Cow<'a, str>, acl: Option<AclList>, version: i32) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, ids, rules, .. } = self;
+        path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
+        let acl = fix_up_acl(acl.as_ref(), ids, rules)?;
+        let node = head.get(&path).ok_or(ErrorCode::NoNode)?;
+        rules.check_acl(node, perms::ADMIN, ids)?;
+        let version = check_version(version, node.meta().aversion)?;
+        Ok(Txn::SetAcl { path, acl, version })
+    }
+
+    #[inline(always)]
+    fn check<'a>(self, path: Cow<'a, str>, version: i32) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, ids, rules, .. } = self;
+        let node = valid_node(head, &path, self.found.hash(head.tree(), &path))?;
+        rules.check_acl(node, perms::READ, ids)?;
+        // Apache logs the next version, which nothing reads.
+        let version = check_version(version, node.version())?;
+        Ok(Txn::Check { path, version })
+    }
+
+    #[inline(always)]
+    fn check_missing<'a>(self, path: Cow<'a, str>, version: i32) -> Result<Txn<'a>, ErrorCode> {
+        let Validator { head, ids, rules, .. } = self;
+        path::validate(&path).map_err(|_| ErrorCode::BadArguments)?;
+        if let Some(node) = head.tree().lookup(&path, self.found.hash(head.tree(), &path)) {
+            rules.check_acl(node, perms::READ, ids)?;
+            if check_version(version, node.meta().version).is_ok() {
+                return Err(ErrorCode::NodeExists);
+            }
+        }
+        Ok(Txn::Check { path, version })
+    }
 }
 
 /// The one copy of [`prepare`] for the requests of ClickHouse's Keeper.

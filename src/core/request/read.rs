@@ -220,36 +220,8 @@ impl Reader<'_> {
 
     fn body(&mut self, op: &ReadOp<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
         match op {
-            ReadOp::Exists { path, watch } => {
-                if path.contains('\0') {
-                    return Err(ErrorCode::BadArguments);
-                }
-                let node = self.tree.get(path);
-                if let Some(node) = node {
-                    self.rules.check_acl(node, perms::READ, self.ids)?;
-                }
-                if *watch {
-                    self.watches.watch_data(path, self.slot);
-                }
-                node.ok_or(ErrorCode::NoNode)?.stat().encode(out);
-            }
-            ReadOp::GetData { path, watch } => {
-                if let Some(bytes) = self.request_bytes_max
-                    && path == keeper::REQUEST_BYTES_MAX
-                    && self.tree.get(path).is_none()
-                {
-                    reply::encode_body(out, &Outcome::Features(bytes.to_string().into()));
-                    return Ok(());
-                }
-                let node = readable(self.tree, path, self.ids, self.rules)?;
-                if *watch {
-                    self.watches.watch_data(path, self.slot);
-                }
-                // At once, or the Stat would double the buffer of large data.
-                out.reserve(size_of::<i32>() + node.data_len() + Stat::LEN);
-                out.put_buffer(node.data());
-                node.stat().encode(out);
-            }
+            ReadOp::Exists { path, watch } => self.exists(path, *watch, out)?,
+            ReadOp::GetData { path, watch } => self.get_data(path, *watch, out)?,
             ReadOp::GetChildren { path, watch, with_stat } => {
                 let node = readable(self.tree, path, self.ids, self.rules)?;
                 if *watch {
@@ -260,33 +232,8 @@ impl Reader<'_> {
                     node.stat().encode(out);
                 }
             }
-            ReadOp::ListChildren { .. } | ReadOp::GetChildrenPage(_) => {
-                let Some((path, watch, form)) = ListFormat::of(op)? else { unreachable!("these ask for lists") };
-                let children = readable(self.tree, path, self.ids, self.rules)?.long_list();
-                let mut list = List::new(std::mem::take(out), children, form);
-                let result = loop {
-                    match list.step(&mut WorkBudget::unlimited(), self.ids, self.rules) {
-                        Ok(false) => {}
-                        Ok(true) => break Ok(()),
-                        Err(error) => break Err(error),
-                    }
-                };
-                let is_last;
-                (*out, is_last) = list.finish();
-                result?;
-                if watch && is_last {
-                    self.watches.watch_children(path, self.slot);
-                }
-            }
-            ReadOp::GetAcl { path } => {
-                let node = self.tree.get(path).ok_or(ErrorCode::NoNode)?;
-                self.rules.check_acl(node, perms::READ | perms::ADMIN, self.ids)?;
-                match self.rules.check_acl(node, perms::ADMIN, self.ids) {
-                    Ok(()) => node.acl().encode(out),
-                    Err(_) => masked(node.acl()).encode(out),
-                }
-                node.stat().encode(out);
-            }
+            ReadOp::ListChildren { .. } | ReadOp::GetChildrenPage(_) => self.list_children(op, out)?,
+            ReadOp::GetAcl { path } => self.get_acl(path, out)?,
             ReadOp::Sync { path: Some(path) } => out.put_string(path),
             ReadOp::Sync { path: None } => out.put_buffer(None),
             ReadOp::MultiRead(_) => unreachable!("it is no part of another read"),
@@ -316,6 +263,74 @@ impl Reader<'_> {
                 out.put_string(shown_user(id));
             }),
         }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn exists(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        if path.contains('\0') {
+            return Err(ErrorCode::BadArguments);
+        }
+        let node = self.tree.get(path);
+        if let Some(node) = node {
+            self.rules.check_acl(node, perms::READ, self.ids)?;
+        }
+        if watch {
+            self.watches.watch_data(path, self.slot);
+        }
+        node.ok_or(ErrorCode::NoNode)?.stat().encode(out);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn get_data(&mut self, path: &str, watch: bool, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        if let Some(bytes) = self.request_bytes_max
+            && path == keeper::REQUEST_BYTES_MAX
+            && self.tree.get(path).is_none()
+        {
+            reply::encode_body(out, &Outcome::Features(bytes.to_string().into()));
+            return Ok(());
+        }
+        let node = readable(self.tree, path, self.ids, self.rules)?;
+        if watch {
+            self.watches.watch_data(path, self.slot);
+        }
+        // At once, or the Stat would double the buffer of large data.
+        out.reserve(size_of::<i32>() + node.data_len() + Stat::LEN);
+        out.put_buffer(node.data());
+        node.stat().encode(out);
+        Ok(())
+    }
+
+    /// Appends a filtered or detailed list, or a page, in one step.
+    fn list_children(&mut self, op: &ReadOp<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        let Some((path, watch, form)) = ListFormat::of(op)? else { unreachable!("these ask for lists") };
+        let children = readable(self.tree, path, self.ids, self.rules)?.long_list();
+        let mut list = List::new(std::mem::take(out), children, form);
+        let result = loop {
+            match list.step(&mut WorkBudget::unlimited(), self.ids, self.rules) {
+                Ok(false) => {}
+                Ok(true) => break Ok(()),
+                Err(error) => break Err(error),
+            }
+        };
+        let (reply, is_last) = list.finish();
+        *out = reply;
+        result?;
+        if watch && is_last {
+            self.watches.watch_children(path, self.slot);
+        }
+        Ok(())
+    }
+
+    fn get_acl(&self, path: &str, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        let node = self.tree.get(path).ok_or(ErrorCode::NoNode)?;
+        self.rules.check_acl(node, perms::READ | perms::ADMIN, self.ids)?;
+        match self.rules.check_acl(node, perms::ADMIN, self.ids) {
+            Ok(()) => node.acl().encode(out),
+            Err(_) => masked(node.acl()).encode(out),
+        }
+        node.stat().encode(out);
         Ok(())
     }
 

@@ -219,34 +219,7 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
                     drop(model.remove(path).expect("it was there"));
                 }
             }
-            Step::Multi(parts, fails) => {
-                let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
-                if fails {
-                    parts.push(None);
-                }
-                let mut changed = model.clone();
-                let before = state(&data_tree);
-                let (result, _) =
-                    data_tree.apply_multi(&header(&data_tree), &parts, &mut Changes::default(), |head, part, txns| {
-                        // A recursive delete reads these numbers before the multi has ended.
-                        for top in head.tree().root().children() {
-                            let below = format!("/{}/", str::from_utf8(top.name()).unwrap());
-                            let expected = changed.keys().filter(|path| path.starts_with(&below)).count();
-                            assert_eq!(top.descendant_count(), expected, "{below}");
-                        }
-                        let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
-                        let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
-                        apply_to_model(&mut changed, &txn);
-                        txns.push(txn);
-                        Ok(crate::tree::LookupHint::Unknown)
-                    });
-                if fails {
-                    assert_eq!(state(&data_tree), before);
-                } else {
-                    model = changed;
-                }
-                assert_eq!(fails, matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)));
-            }
+            Step::Multi(parts, fails) => write_multi(&mut data_tree, &mut model, parts, fails),
             Step::LookAhead(writes, closes) => {
                 let before = state(&data_tree);
                 data_tree.speculate(|data_tree| {
@@ -275,6 +248,35 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
         check(tree, model);
     }
     (data_tree, pinned)
+}
+
+/// If the multi `fails`, it does so in an additional last part.
+fn write_multi(data_tree: &mut DataTree, model: &mut Model, parts: Vec<Step>, fails: bool) {
+    let mut parts: Vec<Option<Step>> = parts.into_iter().map(Some).collect();
+    if fails {
+        parts.push(None);
+    }
+    let mut changed = model.clone();
+    let before = state(data_tree);
+    let (result, _) = data_tree.apply_multi(&header(data_tree), &parts, &mut Changes::default(), |head, part, txns| {
+        // A recursive delete reads these numbers before the multi has ended.
+        for top in head.tree().root().children() {
+            let below = format!("/{}/", str::from_utf8(top.name()).unwrap());
+            let expected = changed.keys().filter(|path| path.starts_with(&below)).count();
+            assert_eq!(top.descendant_count(), expected, "{below}");
+        }
+        let part = part.as_ref().ok_or(ErrorCode::BadVersion)?;
+        let txn = txn(head.tree(), part).unwrap_or(Txn::Check { path: "/".into(), version: 0 });
+        apply_to_model(&mut changed, &txn);
+        txns.push(txn);
+        Ok(crate::tree::LookupHint::Unknown)
+    });
+    if fails {
+        assert_eq!(state(data_tree), before);
+    } else {
+        *model = changed;
+    }
+    assert_eq!(fails, matches!(&result, Txn::Multi(parts) if Txn::is_failed_multi(parts)));
 }
 
 proptest! {

@@ -701,6 +701,24 @@ mod tests {
         }
     }
 
+    /// Compares the totals, and the entries of one path and one connection.
+    fn assert_same(table: &Table, naive: &Naive, path: &str, slot: Slot) {
+        assert_eq!(table.total, naive.0.len());
+        assert_eq!(table.recursive, naive.0.values().filter(|modes| **modes & RECURSIVE != 0).count());
+        assert_eq!(table.by_slot.values().map(|watched| watched.ids.len()).sum::<usize>(), table.total);
+        let mut watchers_by_path = BTreeMap::<&str, usize>::new();
+        for (path, _) in naive.0.keys() {
+            *watchers_by_path.entry(path).or_default() += 1;
+        }
+        let bytes_of = |(path, watchers): (&str, usize)| {
+            PATH_BYTES + path.len() + watchers * WATCH_BYTES + if watchers > 1 { SHARED_PATH_BYTES } else { 0 }
+        };
+        assert_eq!(table.bytes(), watchers_by_path.into_iter().map(bytes_of).sum::<usize>());
+        let own_text_bytes: usize = naive.0.keys().filter(|(_, of)| *of == slot).map(|(path, _)| path.len()).sum();
+        assert_eq!(table.by_slot.get(&slot).map_or(0, |watched| watched.text_bytes), own_text_bytes);
+        assert_eq!(table.modes(path, slot), naive.0.get(&(path.to_owned(), slot)).copied().unwrap_or(0));
+    }
+
     #[test]
     fn the_table_matches_a_simple_implementation() {
         let mut table = Table::default();
@@ -750,20 +768,7 @@ mod tests {
                     naive.0.retain(|(_, of), _| *of != slot);
                 }
             }
-            assert_eq!(table.total, naive.0.len());
-            assert_eq!(table.recursive, naive.0.values().filter(|modes| **modes & RECURSIVE != 0).count());
-            assert_eq!(table.by_slot.values().map(|watched| watched.ids.len()).sum::<usize>(), table.total);
-            let mut watchers_by_path = BTreeMap::<&str, usize>::new();
-            for (path, _) in naive.0.keys() {
-                *watchers_by_path.entry(path).or_default() += 1;
-            }
-            let bytes_of = |(path, watchers): (&str, usize)| {
-                PATH_BYTES + path.len() + watchers * WATCH_BYTES + if watchers > 1 { SHARED_PATH_BYTES } else { 0 }
-            };
-            assert_eq!(table.bytes(), watchers_by_path.into_iter().map(bytes_of).sum::<usize>());
-            let own_text_bytes: usize = naive.0.keys().filter(|(_, of)| *of == slot).map(|(path, _)| path.len()).sum();
-            assert_eq!(table.by_slot.get(&slot).map_or(0, |watched| watched.text_bytes), own_text_bytes);
-            assert_eq!(table.modes(path, slot), naive.0.get(&(path.to_owned(), slot)).copied().unwrap_or(0));
+            assert_same(&table, &naive, path, slot);
         }
     }
 
