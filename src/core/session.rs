@@ -27,7 +27,7 @@ pub struct Sessions {
     live: BySession<Session>,
     buckets: BTreeMap<Instant, BTreeSet<SessionId>>,
     /// Time of the last [`Sessions::advance_to`], or of the first session.
-    looked: Option<Instant>,
+    advanced_at: Option<Instant>,
     /// Whether [`Sessions::suspend`] was called since then.
     is_suspended: bool,
     /// The last session that [`Sessions::check`] has allowed a connection to use, because a connection often sends many
@@ -74,7 +74,7 @@ impl Sessions {
             next_id: first.0,
             live: BySession::default(),
             buckets: BTreeMap::new(),
-            looked: None,
+            advanced_at: None,
             is_suspended: false,
             allowed: None,
         }
@@ -113,7 +113,7 @@ impl Sessions {
         if id.0 >= self.next_id && id.0 >> 56 == self.next_id >> 56 {
             self.next_id = (id.0 | MS_IDS_MASK) + 1;
         }
-        self.looked.get_or_insert(now);
+        self.advanced_at.get_or_insert(now);
         self.allowed = None;
         let timeout_ms = timeout_ms.max(0) as u64;
         let expires = deadline(self.tick_ms, now, timeout_ms.max(self.timeout_ms_min));
@@ -287,7 +287,7 @@ impl Sessions {
     /// Sets the time by which sessions expire. Must be called more often than every [`PAUSE_THRESHOLD_MS`], or else the
     /// interval is an outage.
     pub fn advance_to(&mut self, now: Instant) {
-        let before = self.looked.replace(now).unwrap_or(now);
+        let before = self.advanced_at.replace(now).unwrap_or(now);
         let interval_ms = now.since_ms(before);
         if std::mem::take(&mut self.is_suspended) || interval_ms >= PAUSE_THRESHOLD_MS {
             // A lost quorum is noticed a tick late, and clients need time to return from their backoff.
@@ -299,7 +299,7 @@ impl Sessions {
     /// have been an outage.
     #[inline]
     pub fn has_expired(&self) -> bool {
-        let is_over = |(end, _): (&Instant, _)| Some(end.after_ms(self.grace_ms)) <= self.looked;
+        let is_over = |(end, _): (&Instant, _)| Some(end.after_ms(self.grace_ms)) <= self.advanced_at;
         !self.is_suspended && self.buckets.first_key_value().is_some_and(is_over)
     }
 
@@ -322,7 +322,7 @@ impl Sessions {
     }
 
     /// Lets a session from [`Sessions::next_expired`] live for another tick.
-    pub fn put_off(&mut self, id: SessionId, now: Instant) {
+    pub fn postpone(&mut self, id: SessionId, now: Instant) {
         let Some(session) = self.live.get_mut(&id) else { return };
         session.closing = false;
         session.expires = deadline(self.tick_ms, now, self.tick_ms);
@@ -426,7 +426,7 @@ mod tests {
 
     /// Lets time pass without an outage. Returns the sessions that expire.
     fn run_until(s: &mut Sessions, end_ms: u64) -> Vec<(SessionId, u64)> {
-        (s.looked.unwrap().0..end_ms).step_by(50).chain([end_ms]).flat_map(|ms| expire(s, Instant(ms))).collect()
+        (s.advanced_at.unwrap().0..end_ms).step_by(50).chain([end_ms]).flat_map(|ms| expire(s, Instant(ms))).collect()
     }
 
     #[test]

@@ -275,8 +275,8 @@ impl Exchange<'_> {
         let mut session = vec![&self.secret[..], self.nonce, self.cnonce];
         session.extend(self.authorization);
         let session = hex(md5(&session));
-        let asked = hex(md5(&[method.as_bytes(), self.uri]));
-        hex(md5(&[&session, self.nonce, NONCE_COUNT.as_bytes(), self.cnonce, b"auth", &asked]))
+        let a2_hash = hex(md5(&[method.as_bytes(), self.uri]));
+        hex(md5(&[&session, self.nonce, NONCE_COUNT.as_bytes(), self.cnonce, b"auth", &a2_hash]))
     }
 }
 

@@ -117,11 +117,11 @@ enum State {
     Connected(MechanismInput),
     AwaitsChallenge([u8; NONCE_BYTES]),
     AwaitsProof(Response),
-    ShowsTicket(Initiator<Box<dyn Library + Send>>),
+    SendsTicket(Initiator<Box<dyn Library + Send>>),
     /// The accepting server, before the first token arrives.
     Accepted(MechanismInput),
     AwaitsResponse(Challenge),
-    JudgesTicket(Acceptor<Box<dyn Library + Send>>),
+    VerifiesTicket(Acceptor<Box<dyn Library + Send>>),
     Over,
 }
 
@@ -143,8 +143,8 @@ impl Exchange {
             self.state,
             State::Connected(MechanismInput::Kerberos(_))
                 | State::Accepted(MechanismInput::Kerberos(_))
-                | State::ShowsTicket(_)
-                | State::JudgesTicket(_)
+                | State::SendsTicket(_)
+                | State::VerifiesTicket(_)
         )
     }
 
@@ -156,7 +156,8 @@ impl Exchange {
     /// Removes complete packets from the received bytes, and returns the next step. Bytes of the following protocol
     /// stay.
     pub fn step(&mut self, received: &mut BytesMut) -> Result<Step, Failure> {
-        let is_accepted = matches!(self.state, State::Accepted(_) | State::AwaitsResponse(_) | State::JudgesTicket(_));
+        let is_accepted =
+            matches!(self.state, State::Accepted(_) | State::AwaitsResponse(_) | State::VerifiesTicket(_));
         let is_optional = self.is_optional();
         let logs_in = begins_login(received);
         match self.advance(received) {
@@ -182,15 +183,15 @@ impl Exchange {
         let Some((status, token)) = take_packet(received, self.token_bytes_max())? else { return Ok(Step::Receive) };
         match std::mem::replace(&mut self.state, State::Over) {
             State::Connected(_) | State::Over => unreachable!("a login has one beginning and one end"),
-            state @ (State::AwaitsChallenge(_) | State::AwaitsProof(_) | State::ShowsTicket(_)) => {
+            state @ (State::AwaitsChallenge(_) | State::AwaitsProof(_) | State::SendsTicket(_)) => {
                 if status == ERROR {
                     return refused("the other server rejected this server's login");
                 }
-                self.prove(state, status == SUCCESS, &token.unwrap_or_default())
+                self.step_initiator(state, status == SUCCESS, &token.unwrap_or_default())
             }
             state => {
                 let Some(token) = token else { return refused("its token is null") };
-                self.judge(state, &token)
+                self.step_acceptor(state, &token)
             }
         }
     }
@@ -209,7 +210,7 @@ impl Exchange {
             MechanismInput::Kerberos(library) => {
                 let mut initiator = Initiator::new(library);
                 let ticket = initiator.step(b"")?;
-                self.state = State::ShowsTicket(initiator);
+                self.state = State::SendsTicket(initiator);
                 ticket
             }
         };
@@ -217,7 +218,7 @@ impl Exchange {
     }
 
     /// Continues at the connecting server.
-    fn prove(&mut self, state: State, is_over: bool, token: &[u8]) -> Result<Step, AuthError> {
+    fn step_initiator(&mut self, state: State, is_over: bool, token: &[u8]) -> Result<Step, AuthError> {
         let token = match state {
             State::AwaitsChallenge(random) => {
                 let Some(Account::User { name, password }) = &self.settings.account else {
@@ -232,10 +233,10 @@ impl Exchange {
             State::AwaitsProof(response) if is_over && response.verifies_server(token) => {
                 return Ok(Step::Done(Vec::new()));
             }
-            State::ShowsTicket(initiator) if is_over && initiator.is_complete() => return Ok(Step::Done(Vec::new())),
-            State::ShowsTicket(mut initiator) if !is_over => {
+            State::SendsTicket(initiator) if is_over && initiator.is_complete() => return Ok(Step::Done(Vec::new())),
+            State::SendsTicket(mut initiator) if !is_over => {
                 let token = initiator.step(token)?;
-                self.state = State::ShowsTicket(initiator);
+                self.state = State::SendsTicket(initiator);
                 token
             }
             _ => return refused("the other server did not prove its own identity"),
@@ -244,7 +245,7 @@ impl Exchange {
     }
 
     /// Continues at the accepting server.
-    fn judge(&mut self, state: State, token: &[u8]) -> Result<Step, AuthError> {
+    fn step_acceptor(&mut self, state: State, token: &[u8]) -> Result<Step, AuthError> {
         match state {
             State::Accepted(MechanismInput::Random(_)) if !token.is_empty() => {
                 refused("its first token is not empty: it logs in by Kerberos, and not with a name and a password")
@@ -258,8 +259,8 @@ impl Exchange {
             State::Accepted(MechanismInput::Kerberos(_)) if token.is_empty() => {
                 refused("its first token is empty: it logs in with a name and a password, and not by Kerberos")
             }
-            State::Accepted(MechanismInput::Kerberos(library)) => self.judge_ticket(Acceptor::new(library), token),
-            State::JudgesTicket(acceptor) => self.judge_ticket(acceptor, token),
+            State::Accepted(MechanismInput::Kerberos(library)) => self.verify_ticket(Acceptor::new(library), token),
+            State::VerifiesTicket(acceptor) => self.verify_ticket(acceptor, token),
             State::AwaitsResponse(challenge) => {
                 let AcceptedCredentials::Users(users) = &self.settings.accepted else {
                     unreachable!("it was challenged")
@@ -274,14 +275,14 @@ impl Exchange {
         }
     }
 
-    fn judge_ticket(
+    fn verify_ticket(
         &mut self,
         mut acceptor: Acceptor<Box<dyn Library + Send>>,
         token: &[u8],
     ) -> Result<Step, AuthError> {
         match acceptor.step(token)? {
             gssapi::Step::Token(token) => {
-                self.state = State::JudgesTicket(acceptor);
+                self.state = State::VerifiesTicket(acceptor);
                 Ok(Step::Send(packet(IN_PROGRESS, Some(&token))))
             }
             gssapi::Step::Authenticated(proof) => {
@@ -445,16 +446,16 @@ mod tests {
             (settings("zk", "other", true), "Mismatched response for user 'zk'"),
             (settings("nobody", "zksecret", true), "User 'nobody' not found in list of authenticateable users"),
         ] {
-            let told = "the other server rejected this server's login".to_owned();
-            assert_eq!(speak(&bad, &good, 1000), [Err(told.clone()), Err(why.to_owned())]);
+            let rejected = "the other server rejected this server's login".to_owned();
+            assert_eq!(speak(&bad, &good, 1000), [Err(rejected.clone()), Err(why.to_owned())]);
             // With optional logins, the accepting end keeps the connection, and the other end closes it.
             let open = Settings { required: false, ..good.clone() };
-            assert_eq!(speak(&bad, &open, 1000), [Err(told), Ok(BytesMut::new())]);
+            assert_eq!(speak(&bad, &open, 1000), [Err(rejected), Ok(BytesMut::new())]);
         }
     }
 
     #[test]
-    fn a_server_without_a_login_goes_on_only_where_it_may() {
+    fn a_server_without_a_login_continues_only_where_that_is_allowed() {
         let mut received = BytesMut::from(&b"\0\0\0\x0b\0\0"[..]);
         let open = settings("zk", "zksecret", false);
         let mut exchange = accept(&open);
@@ -519,8 +520,8 @@ mod tests {
             ("learner/zk1/zk1@R", "learner/zk1/zk1@R does not contain a host name"),
             ("zk1", "zk1 does not contain a host name"),
         ] {
-            let told = "the other server rejected this server's login".to_owned();
-            assert_eq!(speak_by(fakes(principal), &settings, &settings, 1000), [Err(told), Err(why.to_owned())]);
+            let rejected = "the other server rejected this server's login".to_owned();
+            assert_eq!(speak_by(fakes(principal), &settings, &settings, 1000), [Err(rejected), Err(why.to_owned())]);
         }
     }
 

@@ -119,7 +119,7 @@ struct PendingAudit {
     session: SessionId,
     user: String,
     ip: IpAddr,
-    asked: AuditedRequest,
+    audited: AuditedRequest,
 }
 
 enum AuditedRequest {
@@ -127,7 +127,7 @@ enum AuditedRequest {
     Silent,
     One(OpCode, AuditedOp),
     /// A request of ClickHouse's Keeper alone, which has become a multi.
-    Keepers(AuditedOp),
+    KeeperOnly(AuditedOp),
     Multi(Vec<Option<AuditedOp>>),
     Reconfig,
 }
@@ -145,21 +145,21 @@ pub(super) struct Audit {
     /// This shard's index. The first shard logs events without a connection.
     shard: u16,
     /// Writes without a result, oldest first. A connection stays here until all its writes have one.
-    notes: BTreeMap<CnxnId, VecDeque<PendingAudit>>,
+    pending: BTreeMap<CnxnId, VecDeque<PendingAudit>>,
 }
 
 impl Audit {
     pub(super) fn new(settings: Settings, shard: u16) -> Audit {
-        Audit { settings, shard, notes: BTreeMap::new() }
+        Audit { settings, shard, pending: BTreeMap::new() }
     }
 
     /// A write is on its way to the ordering shard.
-    pub(super) fn asked(&mut self, now: Instant, ip: IpAddr, request: &WriteRequest<'_>) {
+    pub(super) fn on_request(&mut self, now: Instant, ip: IpAddr, request: &WriteRequest<'_>) {
         let &Writer { cnxn, session, ref ids, .. } = request.writer;
         let xid = request.sent.xid;
-        let asked = match (&request.op, OpCode::from_wire(request.sent.op)) {
+        let audited = match (&request.op, OpCode::from_wire(request.sent.op)) {
             (WriteOp::Multi(parts), _) if parts.len() == 1 && request.op.is_keeper_only() => {
-                part(&parts[0]).map_or(AuditedRequest::Silent, AuditedRequest::Keepers)
+                part(&parts[0]).map_or(AuditedRequest::Silent, AuditedRequest::KeeperOnly)
             }
             (WriteOp::Multi(parts), _) => AuditedRequest::Multi(parts.iter().map(part).collect()),
             (WriteOp::Reconfig(_), _) => AuditedRequest::Reconfig,
@@ -167,8 +167,8 @@ impl Audit {
                 code.zip(part(op)).map_or(AuditedRequest::Silent, |(code, part)| AuditedRequest::One(code, part))
             }
         };
-        let note = PendingAudit { xid, at: now, session, user: users(ids), ip, asked };
-        self.notes.entry(cnxn).or_default().push_back(note);
+        let write = PendingAudit { xid, at: now, session, user: users(ids), ip, audited };
+        self.pending.entry(cnxn).or_default().push_back(write);
     }
 
     /// A write has become visible.
@@ -177,7 +177,7 @@ impl Audit {
             && self.shard == 0
         {
             for change in changes.filter(|change| change.kind == ChangeKind::Deleted) {
-                self.tell(&Fields {
+                self.log(&Fields {
                     session: Some(session),
                     user: &self.settings.server_user,
                     operation: "ephemeralZNodeDeletionOnSessionCloseOrExpire",
@@ -188,36 +188,36 @@ impl Audit {
             }
         }
         let Some((cnxn, xid)) = commit.to.filter(|(cnxn, _)| cnxn.shard == self.shard) else { return };
-        let Some(notes) = self.notes.get_mut(&cnxn) else { return };
+        let Some(pending) = self.pending.get_mut(&cnxn) else { return };
         // Earlier writes without a result were not executed, because their session had moved.
-        let note = std::iter::from_fn(|| notes.pop_front()).find(|note| note.xid == xid);
-        if notes.is_empty() {
-            self.notes.remove(&cnxn);
+        let write = std::iter::from_fn(|| pending.pop_front()).find(|write| write.xid == xid);
+        if pending.is_empty() {
+            self.pending.remove(&cnxn);
         }
-        if let Some(note) = note {
-            self.tell_result(&note, commit.reply);
+        if let Some(write) = write {
+            self.log_result(&write, commit.reply);
         }
     }
 
-    fn tell_result(&self, note: &PendingAudit, reply: Reply<'_>) {
-        let PendingAudit { session, user, ip, asked, .. } = note;
-        let has_failed = match asked {
-            AuditedRequest::Keepers(_) | AuditedRequest::Multi(_) => reply.failure_of_multi().is_some(),
+    fn log_result(&self, write: &PendingAudit, reply: Reply<'_>) {
+        let PendingAudit { session, user, ip, audited, .. } = write;
+        let has_failed = match audited {
+            AuditedRequest::KeeperOnly(_) | AuditedRequest::Multi(_) => reply.failure_of_multi().is_some(),
             _ => reply.header().err != 0,
         };
         let result = if has_failed { "failure" } else { "success" };
         let fields = Fields { session: Some(*session), user, ip: Some(*ip), result, ..Fields::default() };
-        match asked {
+        match audited {
             AuditedRequest::Silent => {}
             AuditedRequest::Reconfig => {
                 let znode = (!has_failed).then_some(tree::CONFIG);
-                self.tell(&Fields { operation: "reconfig", znode, ..fields });
+                self.log(&Fields { operation: "reconfig", znode, ..fields });
             }
-            AuditedRequest::One(op, part) => self.tell_part(fields, part, reply.whole(*op), part.mode),
+            AuditedRequest::One(op, part) => self.log_part(fields, part, reply.whole(*op), part.mode),
             // Without a change, the znode to create was there, or the one to delete was not.
-            AuditedRequest::Keepers(_) if !has_failed && reply.parts().next().is_none_or(is_check) => {}
-            AuditedRequest::Keepers(part) => self.tell_part(fields, part, reply.whole(OpCode::Multi), part.mode),
-            AuditedRequest::Multi(_) if has_failed => self.tell(&Fields { operation: "multiOperation", ..fields }),
+            AuditedRequest::KeeperOnly(_) if !has_failed && reply.parts().next().is_none_or(is_check) => {}
+            AuditedRequest::KeeperOnly(part) => self.log_part(fields, part, reply.whole(OpCode::Multi), part.mode),
+            AuditedRequest::Multi(_) if has_failed => self.log(&Fields { operation: "multiOperation", ..fields }),
             AuditedRequest::Multi(parts) => {
                 let deletions = parts.iter().map(|part| part.as_ref().is_some_and(|part| part.operation == DELETE));
                 for (part, result) in parts.iter().zip(keeper::results(deletions, reply)) {
@@ -226,35 +226,35 @@ impl Audit {
                     {
                         // Apache finds the mode by the path that was created, and not for times to live.
                         let mode = part.mode.filter(|mode| !mode.is_sequential() && !mode.is_ttl());
-                        self.tell_part(fields, part, result, mode);
+                        self.log_part(fields, part, result, mode);
                     }
                 }
             }
         }
     }
 
-    fn tell_part(&self, fields: Fields<'_>, part: &AuditedOp, result: reply::OpResult<'_>, mode: Option<CreateMode>) {
+    fn log_part(&self, fields: Fields<'_>, part: &AuditedOp, result: reply::OpResult<'_>, mode: Option<CreateMode>) {
         use OpCode::{Create, Create2, CreateContainer, CreateTtl};
         let is_create = matches!(result.op, Some(Create | Create2 | CreateContainer | CreateTtl));
         let created = if is_create { Reader::new(result.body).required_string().ok() } else { None };
         let path = created.as_deref().unwrap_or(&part.path);
         let znode_type = mode.map(mode_name);
         let acl = part.acl.as_deref();
-        self.tell(&Fields { operation: part.operation, znode: Some(path), znode_type, acl, ..fields });
+        self.log(&Fields { operation: part.operation, znode: Some(path), znode_type, acl, ..fields });
     }
 
-    fn tell(&self, fields: &Fields<'_>) {
+    fn log(&self, fields: &Fields<'_>) {
         (self.settings.sink.0)(fields.event());
     }
 
     /// The server's role has ended, so the results of pending writes will not arrive here.
     pub(super) fn forget(&mut self) {
-        self.notes.clear();
+        self.pending.clear();
     }
 
     /// Drops writes whose result does not arrive.
     pub(super) fn tick(&mut self, now: Instant) {
-        self.notes.retain(|_, notes| notes.front().is_some_and(|note| now.since_ms(note.at) < RESULT_WAIT_MS));
+        self.pending.retain(|_, pending| pending.front().is_some_and(|write| now.since_ms(write.at) < RESULT_WAIT_MS));
     }
 }
 
@@ -280,7 +280,7 @@ fn part(op: &WriteOp<'_>) -> Option<AuditedOp> {
         | WriteOp::Refused(_) => return None,
         // The ends of ephemerals have lines of their own.
         WriteOp::CloseSession => return None,
-        // `Audit::asked` handles them.
+        // `Audit::on_request` handles them.
         WriteOp::Multi(_) | WriteOp::Reconfig(_) | WriteOp::Configure(_) => return None,
     })
 }

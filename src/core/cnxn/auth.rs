@@ -131,7 +131,7 @@ impl AuthPacket<'_> {
     /// `world` and `auth` cannot be used for authentication. Neither can a digest of null: Apache's provider throws an
     /// exception, which counts as a failure. `shown` are the identities that the client already has: a certificate
     /// counts without a packet.
-    pub fn judge(self, rules: &Rules, settings: &Settings, shown: &[Id]) -> Verdict {
+    pub fn verify(self, rules: &Rules, settings: &Settings, shown: &[Id]) -> Verdict {
         match (self.scheme.as_str(), self.auth, &settings.ensemble_names) {
             ("ip", _, _) => Verdict::Authenticated(Vec::new()),
             ("x509", _, _) if shown.iter().any(|id| id.scheme == "x509") => Verdict::Authenticated(Vec::new()),
@@ -235,32 +235,32 @@ mod tests {
 
     #[test]
     fn null_and_empty_digest_logins_get_no_identity() {
-        let judge = |auth| {
+        let verify = |auth| {
             let packet = AuthPacket { scheme: "digest".to_owned(), auth };
-            packet.judge(&Rules::default(), &Settings::default(), &[])
+            packet.verify(&Rules::default(), &Settings::default(), &[])
         };
-        assert_eq!(judge(None), Verdict::Refused("digest".to_owned()));
+        assert_eq!(verify(None), Verdict::Refused("digest".to_owned()));
         for empty in [&b""[..], b":"] {
-            assert_eq!(judge(Some(empty)), Verdict::Authenticated(Vec::new()));
+            assert_eq!(verify(Some(empty)), Verdict::Authenticated(Vec::new()));
         }
     }
 
     #[test]
     fn clients_of_another_ensemble_are_recognised() {
-        let judge = |names: Option<&[&str]>, name: Option<&str>| {
+        let verify = |names: Option<&[&str]>, name: Option<&str>| {
             let names = names.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
             let packet = AuthPacket { scheme: "ensemble".to_owned(), auth: name.map(str::as_bytes) };
-            packet.judge(&Rules::default(), &Settings { ensemble_names: names, ..Settings::default() }, &[])
+            packet.verify(&Rules::default(), &Settings { ensemble_names: names, ..Settings::default() }, &[])
         };
         let known = Verdict::SameEnsemble { was_named: true };
         let skipped = Verdict::SameEnsemble { was_named: false };
         let two: Option<&[&str]> = Some(&["prod", "blue"]);
-        assert_eq!([judge(two, Some("prod")), judge(two, Some("blue"))], [known.clone(), known]);
-        assert_eq!(judge(two, Some(" prod")), Verdict::OtherEnsemble(" prod".to_owned()));
-        for unnamed in [judge(two, None), judge(two, Some("")), judge(Some(&[]), Some("prod"))] {
+        assert_eq!([verify(two, Some("prod")), verify(two, Some("blue"))], [known.clone(), known]);
+        assert_eq!(verify(two, Some(" prod")), Verdict::OtherEnsemble(" prod".to_owned()));
+        for unnamed in [verify(two, None), verify(two, Some("")), verify(Some(&[]), Some("prod"))] {
             assert_eq!(unnamed, skipped);
         }
-        assert_eq!(judge(None, Some("prod")), Verdict::Refused("ensemble".to_owned()));
+        assert_eq!(verify(None, Some("prod")), Verdict::Refused("ensemble".to_owned()));
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Cnxns {
             is_behind = false;
         }
         if is_behind && let Some(cnxn) = self.slots.get_mut(id) {
-            cnxn.must_see = shown;
+            cnxn.min_zxid = shown;
         }
     }
 
@@ -80,7 +80,7 @@ impl Cnxns {
         let mut replied = std::mem::take(&mut self.recorder.replied);
         let has_watches = !self.watches.is_empty();
         let sent_before = self.counters.sent;
-        self.hand_out(now, results, &mut replied);
+        self.deliver_results(now, results, &mut replied);
         if has_watches {
             let steps = results.changes.len() + (self.counters.sent - sent_before) as usize;
             let first_path = || results.changes.iter().next().map(|change| change.path.to_owned());
@@ -107,9 +107,9 @@ impl Cnxns {
         self.slots.at(slot).map_or(0, |cnxn| cnxn.pending.len())
     }
 
-    /// Handles an answer of the ordering shard outside the order of commits.
-    pub fn on_ordering_reply(&mut self, now: Instant, answer: &OrderingReply) {
-        match answer {
+    /// Handles a reply of the ordering shard outside the order of commits.
+    pub fn on_ordering_reply(&mut self, now: Instant, reply: &OrderingReply) {
+        match reply {
             OrderingReply::Attached { cnxn, session } => self.attached(now, *cnxn, *session),
             OrderingReply::Synced(cnxn) => {
                 let Some(found) = self.slots.get_mut(*cnxn) else { return };
@@ -127,7 +127,7 @@ impl Cnxns {
             OrderingReply::Replied(_, results) => {
                 let mut replied = ReplyCounts::default();
                 self.journal_commits(now, results);
-                self.hand_out(now, results, &mut replied);
+                self.deliver_results(now, results, &mut replied);
                 for slot in replied.slots {
                     self.answer_reads(now, slot, None);
                 }
@@ -153,7 +153,7 @@ impl Cnxns {
     }
 
     /// Sends the events and the replies of writes.
-    fn hand_out(&mut self, now: Instant, results: &Results, replied: &mut ReplyCounts) {
+    fn deliver_results(&mut self, now: Instant, results: &Results, replied: &mut ReplyCounts) {
         let mut watched = results.changes.iter().peekable();
         let mut audited = results.changes.iter().peekable();
         for commit in results.iter() {

@@ -156,7 +156,7 @@ impl Latency {
         let last = std::mem::replace(&mut self.recent, empty);
         let mut all = last.clone();
         if let Some(past) = &self.past {
-            take_in(&mut all, &past.all);
+            add_histogram(&mut all, &past.all);
         }
         self.past = Some(Arc::new(PastHistograms { last, all }));
     }
@@ -164,15 +164,15 @@ impl Latency {
     /// Adds the times of another shard.
     pub fn merge(&mut self, other: &Latency) {
         self.summary.merge(&other.summary);
-        take_in(&mut self.recent, &other.recent);
+        add_histogram(&mut self.recent, &other.recent);
         if let Some(theirs) = &other.past {
             let Some(mine) = &mut self.past else {
                 self.past = Some(Arc::clone(theirs));
                 return;
             };
             let mine = Arc::make_mut(mine);
-            take_in(&mut mine.last, &theirs.last);
-            take_in(&mut mine.all, &theirs.all);
+            add_histogram(&mut mine.last, &theirs.last);
+            add_histogram(&mut mine.all, &theirs.all);
         }
     }
 
@@ -180,7 +180,7 @@ impl Latency {
     pub fn quantiles<const N: usize>(&self, parts: [f64; N]) -> Option<[u64; N]> {
         let mut last = self.recent.clone();
         if let Some(past) = &self.past {
-            take_in(&mut last, &past.last);
+            add_histogram(&mut last, &past.last);
         }
         (!last.is_empty()).then(|| parts.map(|part| last.value_at_quantile(part)))
     }
@@ -192,7 +192,7 @@ impl Latency {
     }
 }
 
-fn take_in(histogram: &mut Histogram<u64>, other: &Histogram<u64>) {
+fn add_histogram(histogram: &mut Histogram<u64>, other: &Histogram<u64>) {
     histogram.add(other).expect("the same bounds");
 }
 
@@ -317,7 +317,7 @@ impl Counters {
     }
 
     /// Counts an event that is sent.
-    pub(super) fn told(&mut self, frame_bytes: usize) {
+    pub(super) fn sent_event(&mut self, frame_bytes: usize) {
         self.replied(frame_bytes);
         self.event_bytes += frame_bytes as u64 - 4;
     }
@@ -345,8 +345,9 @@ impl Counters {
         merge_fields! {
             received, received_bytes, sent, connects, renewals, sessionless_expired, auth_failed,
             ensemble_auth_success, ensemble_auth_skip, ensemble_auth_fail, handshakes_failed, plain_local,
-            plain_remote, throttle_waits, throttled, large_rejected, closed_unserved, kept, closed_without_leader, replay_gaps,
-            stale_dropped, stale, stale_replies, slowed, dead_watchers, dead_watchers_cleared, dropped, event_bytes;
+            plain_remote, throttle_waits, throttled, large_rejected, closed_unserved, kept, closed_without_leader,
+            replay_gaps, stale_dropped, stale, stale_replies, slowed, dead_watchers, dead_watchers_cleared, dropped,
+            event_bytes;
             reply_bytes, latency, created_watches, deleted_watches, changed_watches, children_watches, reads, writes,
             throttle_ms, queues, namespaces, ops
         }
@@ -404,7 +405,7 @@ mod tests {
 
     /// Otherwise, a month of fast requests would hide an hour of slow ones, and no alert on a quantile would fire.
     #[test]
-    fn quantiles_tell_of_the_last_minutes() {
+    fn quantiles_cover_the_last_minutes() {
         let mut latency = Latency::default();
         let minute = |minute: u64| Instant(minute * 60_000);
         for _ in 0..1_000_000 {

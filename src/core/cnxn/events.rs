@@ -85,7 +85,7 @@ impl Event {
         cnxn.spill_if_full();
         cnxn.out.extend_from_slice(&self.frame);
         cnxn.counts.sent += 1;
-        counters.told(self.frame.len());
+        counters.sent_event(self.frame.len());
         if cnxn.queued_besides_largest() > settings.output_bytes_max {
             cnxn.abort(CloseReason::NotReading);
         }

@@ -59,7 +59,7 @@ impl Cnxns {
         // Pings and logins read and change nothing in the tree.
         let uses_tree = || next_op().is_some_and(|op| !matches!(op, Some(OpCode::Ping | OpCode::Auth | OpCode::Sasl)));
         let is_read = || next_op().is_some_and(|op| !op.is_some_and(OpCode::is_write));
-        let is_behind = || cnxn.must_see > self.tree.zxid();
+        let is_behind = || cnxn.min_zxid > self.tree.zxid();
         let is_at = |limit: &RequestLimit| limit.room(flow.queued.outstanding()) == 0;
         let lacks_room = || is_at(&limits.outstanding) && next_op() != Some(Some(OpCode::Ping));
         Some(match cnxn.phase {
@@ -71,7 +71,7 @@ impl Cnxns {
             Phase::Handshake(_) => Wait::Handshake,
             _ if !cnxn.listings.is_empty() => Wait::LongReply,
             _ if cnxn.queued() > OUTPUT_PAUSE_BYTES || flow.output_is_tight && cnxn.unsent() > 0 => Wait::Output,
-            _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Judged { .. })) => Wait::Login,
+            _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Verifying { .. })) => Wait::Login,
             Phase::Fencing(_) if uses_tree() => Wait::Fence,
             _ if cnxn.exceeds_rate(now) => Wait::RateLimit,
             _ if !cnxn.pending.is_empty() && (flow.has_too_many(cnxn) || lacks_room()) => Wait::Outstanding,

@@ -38,7 +38,7 @@ impl Cnxns {
     }
 
     /// Handles the first frame of a connection.
-    pub(super) fn shake_hands(&mut self, now: Instant, id: CnxnId, frame: &[u8]) {
+    pub(super) fn on_connect_request(&mut self, now: Instant, id: CnxnId, frame: &[u8]) {
         if !self.accepts_clients() {
             return self.close_unserved(id);
         }
@@ -56,7 +56,7 @@ impl Cnxns {
         cnxn.lease = Lease::starting(now);
         self.counters.connects += 1;
         self.counters.renewals += u64::from(session != SessionId::NONE);
-        self.asks.push(match session {
+        self.ordering_requests.push(match session {
             SessionId::NONE => OrderingRequest::OpenSession { cnxn: id, timeout_ms, session: None },
             session => OrderingRequest::Attach { cnxn: id, session, timeout_ms, password },
         });

@@ -157,7 +157,7 @@ impl Cnxns {
         self.leases.contact.tick(now, self.leases.requests.front().map(|(at, _)| *at), self.liveness.woke);
         self.check_leases(now);
         if !self.admission.is_held() && self.leases.request(now, &mut self.slots) {
-            self.asks.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
+            self.ordering_requests.push(OrderingRequest::Lease(LeaseRequest { shard: self.settings.shard, at: now }));
         }
     }
 

@@ -80,7 +80,7 @@ impl Logins {
             tracing::warn!("{warning}");
             self.warnings.push(warning);
         }
-        match packet.judge(&settings.rules, &settings.auth, &cnxn.ids) {
+        match packet.verify(&settings.rules, &settings.auth, &cnxn.ids) {
             Verdict::Authenticated(identities) => cnxn.add_identities(identities),
             Verdict::Refused(scheme) => {
                 tracing::warn!("Authentication failed for scheme: {}", types::for_log(&scheme));
@@ -110,10 +110,10 @@ impl Logins {
         let Ok(Some(token)) = JuteReader::new(body).buffer() else {
             return request.cnxn.close(CloseReason::BadRequest);
         };
-        let Some(login) = &request.settings.auth.sasl else { return request.answer_in_vain() };
+        let Some(login) = &request.settings.auth.sasl else { return request.reply_to_extra_token() };
         let step = match (&login.users, request.cnxn.sasl.as_deref()) {
             (None, None | Some(Exchange::Accepted)) => {
-                request.cnxn.sasl = Some(Box::new(Exchange::Judged { xid: request.xid }));
+                request.cnxn.sasl = Some(Box::new(Exchange::Verifying { xid: request.xid }));
                 return self.tickets.push(Ticket { cnxn: request.cnxn.id, token: token.to_vec() });
             }
             (Some(_), None) => {
@@ -133,7 +133,7 @@ impl Cnxns {
     /// Handles the Kerberos library's answer to a client's token.
     pub fn on_gssapi_step(&mut self, id: CnxnId, step: Result<gssapi::Step, AuthError>) {
         let Some(cnxn) = self.slots.get_mut(id).filter(|cnxn| cnxn.close.is_none()) else { return };
-        let Some(&Exchange::Judged { xid }) = cnxn.sasl.as_deref() else { return };
+        let Some(&Exchange::Verifying { xid }) = cnxn.sasl.as_deref() else { return };
         let step = step.map(|step| match step {
             gssapi::Step::Token(token) => Step::Token(token, Exchange::Accepted),
             gssapi::Step::Authenticated(proof) => Step::Authenticated(proof.principal, None),
@@ -159,13 +159,17 @@ impl LoginRequest<'_> {
                 self.cnxn.add_identities([Id::new("sasl", identity)].into_iter().chain(as_super));
                 match self.cnxn.close {
                     Some(_) => self.reply(ErrorCode::AuthFailed.code(), None, None),
-                    None => self.reply(0, answer.as_deref(), Some(Exchange::Over { in_vain: 0 })),
+                    None => self.reply(0, answer.as_deref(), Some(Exchange::Over { extra_tokens: 0 })),
                 }
             }
             Err(why) => {
                 tracing::warn!("Client {} failed to SASL authenticate: {why}", self.cnxn.peer);
                 self.counters.auth_failed += 1;
-                if login.allows_failed_clients && !self.is_enforced() { self.answer_in_vain() } else { self.refuse() }
+                if login.allows_failed_clients && !self.is_enforced() {
+                    self.reply_to_extra_token()
+                } else {
+                    self.refuse()
+                }
             }
         }
     }
@@ -180,12 +184,13 @@ impl LoginRequest<'_> {
         self.reply(code.code(), None, None);
     }
 
-    fn answer_in_vain(self) {
-        let in_vain = if let Some(&Exchange::Over { in_vain }) = self.cnxn.sasl.as_deref() { in_vain } else { 0 };
-        if in_vain >= EXTRA_TOKENS_MAX {
+    fn reply_to_extra_token(self) {
+        let extra_tokens =
+            if let Some(&Exchange::Over { extra_tokens }) = self.cnxn.sasl.as_deref() { extra_tokens } else { 0 };
+        if extra_tokens >= EXTRA_TOKENS_MAX {
             return self.refuse();
         }
-        self.reply(0, None, Some(Exchange::Over { in_vain: in_vain + 1 }));
+        self.reply(0, None, Some(Exchange::Over { extra_tokens: extra_tokens + 1 }));
     }
 
     fn reply(self, err: i32, token: Option<&[u8]>, next: Option<Exchange>) {

@@ -36,7 +36,7 @@ impl Cnxns {
     #[inline]
     pub fn has_deferred_work(&self) -> bool {
         let has_events = !self.events.is_empty() || !self.deferred_sends.is_empty();
-        self.is_contended() || has_events || !self.listings.is_empty() || self.watches.is_untidy()
+        self.is_contended() || has_events || !self.listings.is_empty() || self.watches.has_pending_removals()
     }
 
     /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
@@ -98,19 +98,19 @@ impl Cnxns {
         while !self.work.is_spent()
             && let Some(id) = self.listings.pop_front()
         {
-            self.list_some(id);
+            self.continue_listing(id);
             self.work.spend(cost::SEND);
         }
-        self.mind_watches();
+        self.check_watch_limit();
     }
 
     fn remove_watches(&mut self) {
-        let tidied = self.watches.tidy_up(self.work.left().div_ceil(cost::WATCH));
-        if self.watches.is_untidy() {
+        let freed_slots = self.watches.remove_pending(self.work.left().div_ceil(cost::WATCH));
+        if self.watches.has_pending_removals() {
             self.work.spend(self.work.left());
         }
-        self.counters.dead_watchers_cleared += tidied.len() as u64;
-        for slot in tidied {
+        self.counters.dead_watchers_cleared += freed_slots.len() as u64;
+        for slot in freed_slots {
             self.slots.release(slot);
         }
     }

@@ -123,9 +123,9 @@ pub struct Cnxns {
     /// The kind of long work that came first in the last turn.
     first_job: usize,
 
-    asks: Vec<OrderingRequest>,
+    ordering_requests: Vec<OrderingRequest>,
     ready: Vec<Slot>,
-    texts: Vec<PendingCommand>,
+    commands: Vec<PendingCommand>,
 
     counters: Counters,
     recorder: Recorder,
@@ -174,9 +174,9 @@ impl Cnxns {
             listings: VecDeque::new(),
             work: WorkBudget::default(),
             first_job: 0,
-            asks: Vec::new(),
+            ordering_requests: Vec::new(),
             ready: Vec::new(),
-            texts: Vec::new(),
+            commands: Vec::new(),
             counters: Counters::default(),
             recorder: Recorder { audit, ..Recorder::default() },
             settings,
@@ -199,7 +199,7 @@ impl Cnxns {
         self.lists.clear();
         let touches = self.leases.restart(&mut self.slots);
         if self.needs_leases() && !touches.is_empty() {
-            self.asks.push(OrderingRequest::Touch(touches));
+            self.ordering_requests.push(OrderingRequest::Touch(touches));
         }
     }
 
@@ -376,10 +376,10 @@ impl Cnxns {
         let Some(cnxn) = self.slots.get(id) else { return };
         self.recorder.journal.disconnected(self.now, cnxn, &self.slots);
         if let Some(touch) = self.liveness.unsent_touch(cnxn) {
-            self.asks.push(OrderingRequest::Touch(vec![touch]));
+            self.ordering_requests.push(OrderingRequest::Touch(vec![touch]));
         }
         if self.settings.forwards {
-            self.asks.push(OrderingRequest::Disconnected(id));
+            self.ordering_requests.push(OrderingRequest::Disconnected(id));
         }
         self.flow.queued.forget(&mut self.slots[id.slot]);
         self.limits.forget(&mut self.slots[id.slot]);
@@ -431,7 +431,7 @@ impl Cnxns {
         self.now = now;
         let touches = self.liveness.tick(now, self.slots.iter_mut());
         if !touches.is_empty() {
-            self.asks.push(OrderingRequest::Touch(touches));
+            self.ordering_requests.push(OrderingRequest::Touch(touches));
         }
         if self.needs_leases() {
             self.renew_leases(now);
@@ -462,19 +462,19 @@ impl Cnxns {
 
     /// Number of requests for the ordering shard.
     pub fn ordering_request_count(&self) -> usize {
-        self.asks.iter().map(OrderingRequest::requests).sum()
+        self.ordering_requests.iter().map(OrderingRequest::requests).sum()
     }
 
     /// Takes the requests for the ordering shard, in order.
     pub fn take_ordering_requests(&mut self) -> std::vec::Drain<'_, OrderingRequest> {
-        self.asks.drain(..)
+        self.ordering_requests.drain(..)
     }
 
     /// Like [`Cnxns::take_ordering_requests`], for a message to another core. The next requests get as much memory as
     /// these took.
     pub fn pack_ordering_requests(&mut self) -> Vec<OrderingRequest> {
-        let room = Vec::with_capacity(self.asks.len());
-        std::mem::replace(&mut self.asks, room)
+        let room = Vec::with_capacity(self.ordering_requests.len());
+        std::mem::replace(&mut self.ordering_requests, room)
     }
 
     /// Takes the slots of connections that have new output, must be closed, or may be read again. May contain a slot
@@ -487,7 +487,7 @@ impl Cnxns {
 
     /// Takes four-letter words that [`Cnxns::finish_text`] must answer.
     pub fn take_commands(&mut self) -> Vec<PendingCommand> {
-        std::mem::take(&mut self.texts)
+        std::mem::take(&mut self.commands)
     }
 
     pub fn has_tickets(&self) -> bool {

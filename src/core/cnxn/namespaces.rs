@@ -190,7 +190,7 @@ mod tests {
         body
     }
 
-    fn told(namespaces: &Namespaces) -> Vec<(&str, [u64; 4])> {
+    fn totals(namespaces: &Namespaces) -> Vec<(&str, [u64; 4])> {
         let counts = |n: &Namespace| [n.reads.count, n.reads.sum, n.writes.count, n.writes.sum];
         namespaces.iter().map(|namespace| (&*namespace.name, counts(namespace))).collect()
     }
@@ -210,8 +210,8 @@ mod tests {
         namespaces.read(OpCode::GetData, &(-1i32).to_be_bytes(), 5, |_| true);
         let mut both = namespaces.clone();
         both.merge(&namespaces);
-        assert_eq!(told(&namespaces), [("app", [3, 1011, 1, 23]), ("apple", [1, 100, 1, 14])]);
-        assert_eq!(told(&both), [("app", [6, 2022, 2, 46]), ("apple", [2, 200, 2, 28])]);
+        assert_eq!(totals(&namespaces), [("app", [3, 1011, 1, 23]), ("apple", [1, 100, 1, 14])]);
+        assert_eq!(totals(&both), [("app", [6, 2022, 2, 46]), ("apple", [2, 200, 2, 28])]);
     }
 
     #[test]
@@ -223,10 +223,10 @@ mod tests {
             namespaces.write(op, &body(path), |path| path == "/old");
         }
         namespaces.confirm(|path| path == "/new");
-        assert_eq!(told(&namespaces), [("old", [0, 0, 1, 14]), ("new", [0, 0, 1, 12])]);
+        assert_eq!(totals(&namespaces), [("old", [0, 0, 1, 14]), ("new", [0, 0, 1, 12])]);
         namespaces.remove_deleted(|name| name == "new");
         namespaces.write(OpCode::SetData, &body("/new"), |_| true);
-        assert_eq!(told(&namespaces), [("new", [0, 0, 2, 24])]);
+        assert_eq!(totals(&namespaces), [("new", [0, 0, 2, 24])]);
         for _ in 0..UNCONFIRMED_TICKS {
             namespaces.tick();
         }
@@ -239,8 +239,8 @@ mod tests {
         for number in 0..1000 {
             namespaces.read(OpCode::GetData, &body(&format!("/{number}")), 1, |_| true);
         }
-        let told = told(&namespaces);
-        assert_eq!((told.len(), told[NAMESPACES_MAX]), (NAMESPACES_MAX + 1, (OTHERS, [900, 900, 0, 0])));
+        let totals = totals(&namespaces);
+        assert_eq!((totals.len(), totals[NAMESPACES_MAX]), (NAMESPACES_MAX + 1, (OTHERS, [900, 900, 0, 0])));
     }
 
     #[test]
@@ -252,7 +252,7 @@ mod tests {
             }
             namespaces.tick();
         }
-        let [count, bytes, ..] = told(&namespaces)[0].1;
+        let [count, bytes, ..] = totals(&namespaces)[0].1;
         assert!(count.abs_diff(200_000) < 100 && bytes == 10 * count, "{count}, {bytes}");
     }
 }

@@ -199,7 +199,7 @@ impl Cnxns {
     }
 
     /// Continues the first long reply of a connection.
-    pub(super) fn list_some(&mut self, id: CnxnId) {
+    pub(super) fn continue_listing(&mut self, id: CnxnId) {
         self.deliver_events_to(id.slot);
         let now = self.now;
         let Some(cnxn) = self.slots.get_mut(id) else { return };

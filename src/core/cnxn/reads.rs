@@ -106,7 +106,7 @@ impl Cnxns {
                 let at = cnxn.out.len();
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
                 cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
-                return self.mind_watches();
+                return self.check_watch_limit();
             }
             Err(HistoryLost) => {
                 ready.push(slot);
@@ -129,7 +129,7 @@ impl Cnxns {
         counters.ops.add(op, 1);
         counters.read(now.since_ms(since), bytes);
         ready.push(slot);
-        self.mind_watches();
+        self.check_watch_limit();
     }
 }
 

@@ -189,7 +189,7 @@ impl Cnxns {
         self.counters.received += 1;
         self.counters.received_bytes += length as u64;
         if cnxn.phase == Phase::New {
-            self.shake_hands(now, id, frame);
+            self.on_connect_request(now, id, frame);
             bytes.advance(length);
             return Continue(());
         }
@@ -230,7 +230,7 @@ impl Cnxns {
         }
         match refusal {
             Some(text) => self.finish_text(id, text.as_bytes()),
-            None => self.texts.push(PendingCommand { cnxn: id, word, mask }),
+            None => self.commands.push(PendingCommand { cnxn: id, word, mask }),
         }
         Continue(())
     }
@@ -268,7 +268,7 @@ impl Cnxns {
                     _ => None,
                 };
                 self.flow.queued.add(cnxn, Pending::Sync { xid, body, synced: false, large, since: now });
-                self.asks.push(OrderingRequest::Sync { cnxn: id, forward });
+                self.ordering_requests.push(OrderingRequest::Sync { cnxn: id, forward });
             }
             None | Some(OpCode::Check) => self.refuse(now, id, Pending::Unknown { xid, op: header.op }),
             Some(op) => {

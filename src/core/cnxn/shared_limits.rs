@@ -196,7 +196,7 @@ impl Cnxns {
 
     /// Must follow whatever may add watches.
     #[inline(always)]
-    pub(super) fn mind_watches(&mut self) {
+    pub(super) fn check_watch_limit(&mut self) {
         let added = self.watches.added(WatchUnit::Count);
         if std::mem::replace(&mut self.limits.watches_checked, added) != added {
             self.count_watches();

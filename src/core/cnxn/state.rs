@@ -42,7 +42,7 @@ pub(super) struct Cnxn {
     /// How many writes in a row came when the client waited for nothing else.
     pub(super) single_writes: u8,
     /// Requests that depend on the state wait for this transaction.
-    pub(super) must_see: Zxid,
+    pub(super) min_zxid: Zxid,
     /// Number of syncs that were answered because a later write was committed. Their own answers are still to come.
     pub(super) overtaken_syncs: u32,
     /// Frames to send.
@@ -197,11 +197,11 @@ pub(super) enum Exchange {
     /// Waiting for the client's response.
     Challenged(Challenge),
     /// Waiting for the Kerberos library's answer to this request.
-    Judged { xid: i32 },
+    Verifying { xid: i32 },
     /// Waiting for the client's next token.
     Accepted,
     /// The login is over. Counts useless requests since then.
-    Over { in_vain: u8 },
+    Over { extra_tokens: u8 },
 }
 
 /// An unanswered request.
@@ -311,7 +311,7 @@ impl Cnxn {
             pending: VecDeque::new(),
             awaited_bytes: 0,
             single_writes: 0,
-            must_see: Zxid::ZERO,
+            min_zxid: Zxid::ZERO,
             overtaken_syncs: 0,
             out: Vec::new(),
             spilled: VecDeque::new(),

@@ -125,8 +125,8 @@ impl World {
                 socket.closed = self.cnxns.slots.get(id).and_then(|cnxn| cnxn.close);
             }
         }
-        for ask in self.cnxns.take_ordering_requests() {
-            self.pipeline.handle(self.now, WallMs(1), ask);
+        for request in self.cnxns.take_ordering_requests() {
+            self.pipeline.handle(self.now, WallMs(1), request);
         }
         for answer in self.pipeline.take_replies() {
             self.cnxns.on_ordering_reply(self.now, &answer);
@@ -260,9 +260,9 @@ fn a_client_that_sends_one_write_at_a_time_is_recognised() {
             }
             let socket = world.sockets.get_mut(&client.slot).unwrap();
             world.cnxns.received(world.now, client, &mut socket.input);
-            for ask in world.cnxns.take_ordering_requests() {
-                single += i32::from(matches!(&ask, OrderingRequest::Writes(writes) if writes.is_single));
-                world.pipeline.handle(world.now, WallMs(1), ask);
+            for request in world.cnxns.take_ordering_requests() {
+                single += i32::from(matches!(&request, OrderingRequest::Writes(writes) if writes.is_single));
+                world.pipeline.handle(world.now, WallMs(1), request);
             }
             world.commit();
         }
@@ -799,8 +799,10 @@ fn a_write_after_the_session_has_moved_closes_the_connection_without_a_reply() {
         drop(world.cnxns.take_ordering_requests());
         world.settle();
         let zxid = world.pipeline.committed().next();
-        let asker = Requester { to: Some((a, 1)), before: None };
-        world.cnxns.on_ordering_reply(world.now, &OrderingReply::replied(zxid, asker, &outcome, SessionChange::None));
+        let requester = Requester { to: Some((a, 1)), before: None };
+        world
+            .cnxns
+            .on_ordering_reply(world.now, &OrderingReply::replied(zxid, requester, &outcome, SessionChange::None));
         world.look();
         assert_eq!(world.sockets[&a.slot].closed, Some(CloseReason::SessionMoved));
         assert_eq!((world.replies(a), world.replies(b)), (vec![], vec![(1, 0)]));
@@ -1172,7 +1174,7 @@ fn each_write_of_a_transaction_counts() {
 }
 
 #[test]
-fn a_limit_that_is_removed_lets_all_writes_go() {
+fn removing_a_limit_releases_all_writes() {
     let mut world = World::new(Settings::default());
     limit_a(&mut world, 1);
     let clients: Vec<CnxnId> = (0..20).map(|_| world.client()).collect();
@@ -1387,9 +1389,9 @@ fn a_four_letter_word_waits_for_the_commit_that_another_shard_has_shown() {
     world.look();
     let id = world.cnxns.accept(world.now, "127.0.0.1:1".parse().unwrap());
     world.cnxns.require_zxid(id, world.pipeline.head().tree().zxid());
-    for asked in [0, 1] {
+    for commands in [0, 1] {
         world.cnxns.received(world.now, id, &mut b"srvr"[..].into());
-        assert_eq!(world.cnxns.take_commands().len(), asked);
+        assert_eq!(world.cnxns.take_commands().len(), commands);
         world.commit();
     }
 }

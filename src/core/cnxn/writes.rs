@@ -77,7 +77,7 @@ impl Cnxns {
         if dialect == Dialect::Keeper || self.recorder.audit.is_some() {
             cnxn.inspect_writes(now, before, &writes, &mut self.recorder.audit);
         }
-        self.asks.push(OrderingRequest::Writes(writes));
+        self.ordering_requests.push(OrderingRequest::Writes(writes));
         count
     }
 }
@@ -101,7 +101,7 @@ impl Cnxn {
                 *form = KeeperReplyFormat::of(*op, &request.op);
             }
             if let Some(audit) = audit {
-                audit.asked(now, self.peer.ip(), &request);
+                audit.on_request(now, self.peer.ip(), &request);
             }
         }
     }

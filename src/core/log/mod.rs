@@ -295,7 +295,7 @@ impl Log {
             self.filled.push(SealedSegment { sequence, before: self.end.zxid, last: segment.zxid, bytes });
             self.end = SegmentLink { end: segment.end, crc: segment.crc, zxid: segment.zxid };
         }
-        let spare = self.spares.pop_front().expect("the caller has asked whether it fits");
+        let spare = self.spares.pop_front().expect("the caller has checked that it fits");
         let mut link = Vec::new();
         let crc = format::encode_link(&mut link, spare.salt, self.end);
         self.group.add(spare.sequence, FIRST_RECORD, link.len(), None).copy_from_slice(&link);
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_goes_on_behind_a_deleted_segment() {
+    fn the_log_continues_after_a_deleted_segment() {
         let spare = |sequence| SpareSegment { sequence, salt: 1, bytes: 64 * BLOCK_BYTES as u64 };
         let mut log = Log::new(SegmentLink::default(), 1);
         for sequence in 1..=2 {

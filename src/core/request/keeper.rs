@@ -45,9 +45,9 @@ pub struct KeeperReplyFormat {
 
 impl KeeperReplyFormat {
     /// `None` if Apache has the request too.
-    pub fn of(op: OpCode, asked: &WriteOp<'_>) -> Option<Box<KeeperReplyFormat>> {
-        let WriteOp::Multi(parts) = asked else { return None };
-        if !asked.is_keeper_only() {
+    pub fn of(op: OpCode, request: &WriteOp<'_>) -> Option<Box<KeeperReplyFormat>> {
+        let WriteOp::Multi(parts) = request else { return None };
+        if !request.is_keeper_only() {
             return None;
         }
         let part = |part: &WriteOp<'_>| match part {
@@ -118,18 +118,18 @@ mod tests {
         WriteOp::Create { op, path: path.into(), data: None, acl: Some(AclList::OPEN), flags: 0, ttl_ms: -1 }
     }
 
-    fn hex(op: OpCode, asked: &WriteOp<'_>, outcome: &Outcome<'_>) -> String {
+    fn hex(op: OpCode, request: &WriteOp<'_>, outcome: &Outcome<'_>) -> String {
         let mut apaches = Vec::new();
         let mut out = Vec::new();
         reply::encode(&mut apaches, 5, Zxid(9), outcome);
-        KeeperReplyFormat::of(op, asked).expect("only Keeper has it").encode(&mut out, Reply(&apaches));
+        KeeperReplyFormat::of(op, request).expect("only Keeper has it").encode(&mut out, Reply(&apaches));
         out[16..].iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
     #[test]
     fn each_part_has_its_own_answer_however_many_znodes_were_deleted() {
         let tree = |path: &'static str| WriteOp::DeleteTree { path: path.into(), znodes_max: 9 };
-        let asked = WriteOp::Multi(vec![
+        let request = WriteOp::Multi(vec![
             tree("/a"),
             create(OpCode::CreateIfMissing, "/b"),
             WriteOp::CheckMissing { path: "/c".into(), version: -1 },
@@ -149,13 +149,13 @@ mod tests {
             "000000010000000000000000022f65",
             "ffffffff01ffffffff",
         ];
-        assert_eq!(hex(OpCode::Multi, &asked, &outcome), format!("00000000{}", parts.concat()));
+        assert_eq!(hex(OpCode::Multi, &request, &outcome), format!("00000000{}", parts.concat()));
     }
 
     #[test]
     fn a_request_alone_has_no_headers_of_parts() {
-        let asked = WriteOp::Multi(vec![create(OpCode::CreateIfMissing, "/b")]);
-        let answer = |outcomes| hex(OpCode::CreateIfMissing, &asked, &Outcome::Multi(outcomes));
+        let request = WriteOp::Multi(vec![create(OpCode::CreateIfMissing, "/b")]);
+        let answer = |outcomes| hex(OpCode::CreateIfMissing, &request, &Outcome::Multi(outcomes));
         assert_eq!(answer(vec![Outcome::Checked]), "00000000000000022f62");
         assert_eq!(answer(vec![Outcome::Failed(-101)]), "ffffff9b");
     }

@@ -253,8 +253,8 @@ mod tests {
             while place != (-1, -1) {
                 let request =
                     PageRequest { path: "/".into(), names_max, from: place.0, skipped: place.1, watch: false };
-                let asked = ReadOp::GetChildrenPage(request);
-                let (_, _, form) = ListFormat::of(&asked).unwrap().unwrap();
+                let op = ReadOp::GetChildrenPage(request);
+                let (_, _, form) = ListFormat::of(&op).unwrap().unwrap();
                 let bytes = list(&tree, form, &rules, 1);
                 assert_eq!(list(&tree, form, &rules, usize::MAX), bytes, "the size of the steps does not matter");
                 let (names, next) = page(&bytes);
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_the_kind_and_the_details_that_were_asked_for() {
+    fn a_list_has_the_requested_kind_and_details() {
         let tree = tree(&[(1, "e1"), (2, "p")]);
         let names = |kind| {
             let bytes = list(&tree, ListFormat::Detailed { kind, details: None }, &Rules::default(), 1);

@@ -45,7 +45,7 @@ pub enum OrderingRequest {
         /// As the client sent it, not checked yet.
         password: Vec<u8>,
     },
-    /// A `sync`. Its answer follows all commits so far.
+    /// A `sync`. Its reply follows all commits so far.
     Sync {
         cnxn: CnxnId,
         /// Set on a server of an ensemble, which forwards the request: session, xid and body.
@@ -58,7 +58,7 @@ pub enum OrderingRequest {
     TouchedAtLearner(Instant, Vec<(SessionId, i32)>),
     /// Asks for the renewal of the leases of all sessions that were touched before.
     Lease(LeaseRequest),
-    /// This connection was closed. Its requests need no answer, and the next leader must not get them.
+    /// This connection was closed. Its requests need no reply, and the next leader must not get them.
     Disconnected(CnxnId),
 }
 
@@ -119,7 +119,7 @@ pub enum OrderingReply {
         /// `None` if the session does not exist or the password is wrong.
         session: Option<SessionId>,
     },
-    /// The answer to [`OrderingRequest::Revalidate`]. A client's connection may get it too, before `Attached`.
+    /// The reply to [`OrderingRequest::Revalidate`]. A client's connection may get it too, before `Attached`.
     Revalidated {
         /// The link to the learner, or that connection.
         cnxn: CnxnId,
@@ -144,7 +144,7 @@ pub enum OrderingReply {
     SessionUnknown(CnxnId),
     /// The log has no space for a new session.
     NoSpace(CnxnId),
-    /// The answer to [`OrderingRequest::Lease`].
+    /// The reply to [`OrderingRequest::Lease`].
     Lease(LeaseGrant),
     /// The session of this connection was opened with a shorter timeout, in ms. Precedes the end of the handshake.
     FirstTimeout(CnxnId, i32),
@@ -215,7 +215,7 @@ impl Unlogged {
 }
 
 impl OrderingReply {
-    /// The session has ended before the client gets this answer, and it must not believe that the session continues.
+    /// The session has ended before the client gets this reply, and it must not believe that the session continues.
     pub fn end_attached(&mut self, ended: SessionId) {
         if let OrderingReply::Attached { session, .. } = self
             && *session == Some(ended)
@@ -224,7 +224,7 @@ impl OrderingReply {
         }
     }
 
-    /// The connection that gets this answer. For a lease, only the shard counts.
+    /// The connection that gets this reply. For a lease, only the shard counts.
     pub fn to(&self) -> CnxnId {
         match self {
             OrderingReply::Attached { cnxn, .. }
@@ -256,10 +256,10 @@ impl OrderingReply {
     }
 
     /// The reply to a request without a place in the order. Panics if no connection waits for it.
-    pub fn replied(zxid: Zxid, asker: Requester, outcome: &Outcome<'_>, session: SessionChange) -> OrderingReply {
-        let (cnxn, _) = asker.to.expect("a request comes over a connection");
+    pub fn replied(zxid: Zxid, requester: Requester, outcome: &Outcome<'_>, session: SessionChange) -> OrderingReply {
+        let (cnxn, _) = requester.to.expect("a request comes over a connection");
         let mut results = Results::default();
-        results.push(zxid, None, asker, outcome, session);
+        results.push(zxid, None, requester, outcome, session);
         OrderingReply::Replied(cnxn, Arc::new(results))
     }
 

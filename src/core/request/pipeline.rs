@@ -98,7 +98,7 @@ pub struct DemotedState {
     pub local: Option<LocalSessions>,
     /// The id for its next session.
     pub next_session: SessionId,
-    pub answers: Vec<OrderingReply>,
+    pub replies: Vec<OrderingReply>,
 }
 
 pub struct Pipeline {
@@ -123,9 +123,9 @@ pub struct Pipeline {
     usual_shared_bytes: usize,
     /// See [`DemotedState::own_writes`]. Empty on a standalone server.
     own_writes: VecDeque<(Zxid, Writes)>,
-    answers: Vec<OrderingReply>,
-    /// Answers for learners, and those that need a leadership check, each with the commit that must precede it.
-    answers_to_learners: Vec<(Zxid, OrderingReply)>,
+    replies: Vec<OrderingReply>,
+    /// Replies for learners, and those that need a leadership check, each with the commit that must precede it.
+    learner_replies: Vec<(Zxid, OrderingReply)>,
     containers: ContainerManager,
     throttle: ConnectionThrottle,
     quota_log: QuotaLog,
@@ -187,8 +187,8 @@ impl Pipeline {
             shares: false,
             usual_shared_bytes: 0,
             own_writes: VecDeque::new(),
-            answers: Vec::new(),
-            answers_to_learners: Vec::new(),
+            replies: Vec::new(),
+            learner_replies: Vec::new(),
             containers: ContainerManager::new(containers, now),
             throttle: ConnectionThrottle::new(throttle::Settings::default(), now, 0),
             quota_log: QuotaLog::default(),
@@ -211,7 +211,7 @@ impl Pipeline {
 
     pub fn set_serves_3_4(&mut self, serves_3_4: bool) {
         if std::mem::replace(&mut self.serves_3_4, serves_3_4) != serves_3_4 {
-            self.rules = if serves_3_4 { self.configured_rules.beside_3_4() } else { self.configured_rules };
+            self.rules = if serves_3_4 { self.configured_rules.for_apache_3_4() } else { self.configured_rules };
         }
     }
 
@@ -246,7 +246,7 @@ impl Pipeline {
     /// Ends the role.
     pub fn into_demoted(mut self) -> DemotedState {
         self.head.set_checkpoint(self.committed_tree.clone(), self.committed_sessions());
-        let attaching = |(_, answer): &(Zxid, OrderingReply)| match answer {
+        let attaching = |(_, reply): &(Zxid, OrderingReply)| match reply {
             OrderingReply::Attached { cnxn, .. } => Some(*cnxn),
             _ => None,
         };
@@ -263,7 +263,7 @@ impl Pipeline {
             attaching: self.held.iter().filter_map(attaching).collect(),
             local: self.local,
             next_session: self.sessions.allocate(),
-            answers: self.answers,
+            replies: self.replies,
             data_tree: self.head,
         }
     }
@@ -361,10 +361,10 @@ impl Pipeline {
     }
 
     /// Prepares for these requests: [`Pipeline::handle`] then finds their znodes sooner.
-    pub fn prefetch<'a>(&self, asks: impl IntoIterator<Item = &'a OrderingRequest>) {
+    pub fn prefetch<'a>(&self, requests: impl IntoIterator<Item = &'a OrderingRequest>) {
         let mut prefetch = self.head.tree().prefetch();
-        for ask in asks {
-            if let OrderingRequest::Writes(writes) = ask {
+        for request in requests {
+            if let OrderingRequest::Writes(writes) = request {
                 writes.prefetch(self.head.tree(), &mut prefetch);
             }
         }
@@ -372,39 +372,39 @@ impl Pipeline {
     }
 
     /// Handles a request that is [admitted](Pipeline::admits).
-    pub fn handle(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
-        self.work.spend(match &ask {
+    pub fn handle(&mut self, now: Instant, wall: WallMs, request: OrderingRequest) {
+        self.work.spend(match &request {
             OrderingRequest::Writes(writes) => cost::WRITE * writes.count(),
             OrderingRequest::Touch(_) | OrderingRequest::TouchedAtLearner(..) | OrderingRequest::Lease(_) => 0,
             OrderingRequest::Sync { .. } => cost::WRITE,
             _ => cost::SESSION,
         });
-        match ask {
+        match request {
             OrderingRequest::Writes(writes) => self.write_all(now, wall, writes),
             // Learners have checked their own new connections.
             OrderingRequest::OpenSession { cnxn, session: None, .. } if !self.throttle.admits(now, true) => {
-                self.answers.push(OrderingReply::Throttled(cnxn));
+                self.replies.push(OrderingReply::Throttled(cnxn));
             }
             OrderingRequest::Attach { cnxn, .. } if !self.throttle.admits(now, false) => {
-                self.answers.push(OrderingReply::Throttled(cnxn));
+                self.replies.push(OrderingReply::Throttled(cnxn));
             }
             OrderingRequest::OpenSession { cnxn, timeout_ms, session: None } if self.local.is_some() => {
                 let local = self.local.as_mut().expect("looked at just now");
                 let session = local.open(now, cnxn, timeout_ms);
-                self.answers.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed));
+                self.replies.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed));
             }
             OrderingRequest::OpenSession { cnxn, timeout_ms, session } => {
                 let session = session.unwrap_or_else(|| self.sessions.allocate());
-                let asker = Requester { to: Some((cnxn, 0)), before: None };
-                self.create_session(now, wall, cnxn, session, timeout_ms, asker);
+                let requester = Requester { to: Some((cnxn, 0)), before: None };
+                self.create_session(now, wall, cnxn, session, timeout_ms, requester);
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password }
                 if password == session::password(session) && self.is_local(session) =>
             {
                 let local = self.local.as_mut().expect("it has this session");
                 let attached = OrderingReply::attached(cnxn, session, local.attach(now, cnxn, session, timeout_ms));
-                for answer in attached {
-                    self.answer_once_committed(answer);
+                for reply in attached {
+                    self.reply_once_committed(reply);
                 }
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password } => {
@@ -413,9 +413,9 @@ impl Pipeline {
             OrderingRequest::Revalidate { cnxn, revalidation } => self.revalidate(now, wall, cnxn, revalidation),
             // In an ensemble, the leader first makes sure that it still leads.
             OrderingRequest::Sync { cnxn, .. } if self.shares => {
-                self.answers_to_learners.push((self.head.tree().zxid(), OrderingReply::Synced(cnxn)));
+                self.learner_replies.push((self.head.tree().zxid(), OrderingReply::Synced(cnxn)));
             }
-            OrderingRequest::Sync { cnxn, .. } => self.answer_once_committed(OrderingReply::Synced(cnxn)),
+            OrderingRequest::Sync { cnxn, .. } => self.reply_once_committed(OrderingReply::Synced(cnxn)),
             OrderingRequest::TouchedAtLearner(at, touched) => self.renegotiate(at, touched),
             OrderingRequest::Disconnected(cnxn) => self.own_writes.retain(|(_, writes)| writes.writer.cnxn != cnxn),
             OrderingRequest::Lease(_) => {}
@@ -431,12 +431,12 @@ impl Pipeline {
         cnxn: CnxnId,
         session: SessionId,
         timeout_ms: i32,
-        asker: Requester,
+        requester: Requester,
     ) {
         self.sessions.insert(session, timeout_ms, Some(cnxn), now);
         let header = self.next_header(session, 0, wall);
         let opened = SessionChange::Opened { session, timeout_ms };
-        self.propose(header, &Txn::CreateSession { timeout_ms }, LookupHint::Unknown, asker, opened);
+        self.propose(header, &Txn::CreateSession { timeout_ms }, LookupHint::Unknown, requester, opened);
     }
 
     /// Moves a global session to a new connection at this server.
@@ -457,7 +457,7 @@ impl Pipeline {
         if let Ok(Some(before)) = attached
             && !before.is_learner()
         {
-            self.answers.push(OrderingReply::Close(before));
+            self.replies.push(OrderingReply::Close(before));
         }
         if attached.is_ok() && self.shares {
             self.log_longer_timeout(session, timeout_ms, wall);
@@ -465,13 +465,13 @@ impl Pipeline {
         } else if self.shares {
             // A later leader may have this session, so this one first makes sure that it still leads.
             let expired = OrderingReply::Attached { cnxn, session: None };
-            return self.answers_to_learners.push((self.head.tree().zxid(), expired));
+            return self.learner_replies.push((self.head.tree().zxid(), expired));
         }
         let attached = OrderingReply::Attached { cnxn, session: attached.is_ok().then_some(session) };
         if planted::is(Bug::AttachedTooEarly) {
-            return self.answers.push(attached);
+            return self.replies.push(attached);
         }
-        self.answer_once_committed(attached);
+        self.reply_once_committed(attached);
     }
 
     /// Moves a session to a learner. `cnxn` stands for its link.
@@ -482,7 +482,7 @@ impl Pipeline {
         if let Ok(Some(before)) = attached
             && !before.is_learner()
         {
-            self.answers.push(OrderingReply::Moved(before));
+            self.replies.push(OrderingReply::Moved(before));
         }
         let valid = attached.is_ok();
         if valid {
@@ -504,7 +504,7 @@ impl Pipeline {
             is_early = valid;
         }
         let behind = if is_early { self.committed } else { behind.max(self.committed) };
-        self.answers_to_learners.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
+        self.learner_replies.push((behind, OrderingReply::Revalidated { cnxn, session, valid }));
     }
 
     fn touch(&mut self, touched: Vec<(SessionId, Instant)>) {
@@ -569,13 +569,13 @@ impl Pipeline {
     }
 
     pub fn take_replies(&mut self) -> Vec<OrderingReply> {
-        std::mem::take(&mut self.answers)
+        std::mem::take(&mut self.replies)
     }
 
-    /// Answers for learners, and those that need a leadership check, in the order of the requests, each with the
+    /// Replies for learners, and those that need a leadership check, in the order of the requests, each with the
     /// transaction whose commit must precede it.
     pub fn take_learner_replies(&mut self) -> Vec<(Zxid, OrderingReply)> {
-        std::mem::take(&mut self.answers_to_learners)
+        std::mem::take(&mut self.learner_replies)
     }
 
     /// Commits the transactions up to `zxid`. Returns the writes that become visible now, if there are any.
@@ -593,8 +593,8 @@ impl Pipeline {
         self.settled += results.len() as u64;
         for change in results.session_changes() {
             if let SessionChange::Closed(session, _) = change {
-                for (_, answer) in &mut self.held {
-                    answer.end_attached(session);
+                for (_, reply) in &mut self.held {
+                    reply.end_attached(session);
                 }
                 self.sessions.remove(session);
             }
@@ -612,7 +612,7 @@ impl Pipeline {
         });
         self.expiring.remove_while(|zxid| *zxid <= self.committed);
         let due = self.held.partition_point(|(zxid, _)| *zxid <= self.committed);
-        self.answers.extend(self.held.drain(..due).map(|(_, answer)| answer));
+        self.replies.extend(self.held.drain(..due).map(|(_, reply)| reply));
         Some(CommitBatch { results, tree })
     }
 
@@ -626,26 +626,26 @@ impl Pipeline {
 
     /// Number of this server's clients whose `sync` waits for earlier writes.
     pub fn pending_syncs(&self) -> usize {
-        self.held.iter().filter(|(_, answer)| matches!(answer, OrderingReply::Synced(_))).count()
+        self.held.iter().filter(|(_, reply)| matches!(reply, OrderingReply::Synced(_))).count()
     }
 
-    /// Gives an answer once all writes accepted so far are committed. Clients that continue a session wait for this:
+    /// Gives a reply once all writes accepted so far are committed. Clients that continue a session wait for this:
     ///
     /// - The session may have sent writes over its last connection. The client expects them in its first read, and a
     ///   learner must not take them for answers to new requests, because some clients start their xids again.
     /// - A client must not learn too early that its session has expired. A suspended leader may have been replaced.
     ///   When it wakes, it expires all sessions, but no quorum commits that.
-    fn answer_once_committed(&mut self, answer: OrderingReply) {
+    fn reply_once_committed(&mut self, reply: OrderingReply) {
         if self.outstanding() == 0 {
-            return self.answers.push(answer);
+            return self.replies.push(reply);
         }
         // The client shard may end the handshake earlier, and let the client's requests wait instead.
-        if let OrderingReply::Attached { cnxn, session: Some(session) } = answer
+        if let OrderingReply::Attached { cnxn, session: Some(session) } = reply
             && self.is_committed(session)
         {
-            self.answers.push(OrderingReply::Revalidated { cnxn, session, valid: true });
+            self.replies.push(OrderingReply::Revalidated { cnxn, session, valid: true });
         }
-        self.held.push_back((self.head.tree().zxid(), answer));
+        self.held.push_back((self.head.tree().zxid(), reply));
     }
 
     /// Orders writes. A leader keeps those of its own clients until their commit, if each is one transaction on znodes.
@@ -686,30 +686,30 @@ impl Pipeline {
     fn write_with(&mut self, now: Instant, wall: WallMs, request: WriteRequest<'_>, known: Option<&PrecomputedParts>) {
         let WriteRequest { writer: &Writer { cnxn, session, ref ids, .. }, sent, op, capture } = request;
         let xid = sent.xid;
-        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
+        let requester = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         match self.admit_write(now, wall, cnxn, session, &op) {
             Ok(()) => {}
             // Only a learner waits for a transaction even if its session has moved.
-            Err(ErrorCode::SessionMoved) if !cnxn.is_learner() => return self.answers.push(OrderingReply::Close(cnxn)),
-            Err(code) => return self.refuse(session, xid, wall, asker, code),
+            Err(ErrorCode::SessionMoved) if !cnxn.is_learner() => return self.replies.push(OrderingReply::Close(cnxn)),
+            Err(code) => return self.refuse(session, xid, wall, requester, code),
         }
         let rules = self.rules;
         let mut exceeded = Vec::new();
         match op {
             WriteOp::CloseSession if self.is_local(session) => {
                 self.local.as_mut().expect("it has this session").close(session);
-                self.answer_in_turn(&Outcome::Done, asker, SessionChange::Closed(session, EndedBy::Client));
+                self.reply_in_order(&Outcome::Done, requester, SessionChange::Closed(session, EndedBy::Client));
             }
-            WriteOp::CloseSession => self.close(session, xid, wall, asker),
-            WriteOp::GetEphemerals { prefix } => self.list_ephemerals(session, prefix.as_deref(), asker),
+            WriteOp::CloseSession => self.close(session, xid, wall, requester),
+            WriteOp::GetEphemerals { prefix } => self.list_ephemerals(session, prefix.as_deref(), requester),
             WriteOp::KeeperFeatures(question) => {
                 let outcome = keeper::answer(question, self.keeper, self.head.extended_types());
-                self.answer_in_turn(&outcome, asker, SessionChange::None);
+                self.reply_in_order(&outcome, requester, SessionChange::None);
             }
             WriteOp::Multi(parts) => {
                 let header = self.next_header(session, xid, wall);
                 let (txn, outcome) = self.apply_multi(&header, parts, known, ids, &mut exceeded);
-                self.accept(header, &txn, &outcome, asker, SessionChange::None);
+                self.accept(header, &txn, &outcome, requester, SessionChange::None);
                 self.results.failures.extend(FailedWrite::of(cnxn, &header, &txn, sent.op, sent.body));
             }
             op => {
@@ -718,17 +718,17 @@ impl Pipeline {
                 match txn.as_ref().map(|txn| (txn, rules.check_length_of_one(txn))) {
                     Ok((txn, Ok(()))) => {
                         let header = self.next_header(session, xid, wall);
-                        self.propose(header, txn, found, asker, SessionChange::None);
+                        self.propose(header, txn, found, requester, SessionChange::None);
                     }
                     Ok((_, Err(code))) => {
                         rules.warn_of_length(session);
-                        self.refuse(session, xid, wall, asker, code);
+                        self.refuse(session, xid, wall, requester, code);
                     }
                     Err(&code) => {
                         let header = self.next_header(session, xid, wall);
                         let error = Txn::Error { err: code.code() };
                         self.results.failures.extend(FailedWrite::of(cnxn, &header, &error, sent.op, sent.body));
-                        self.refuse(session, xid, wall, asker, code);
+                        self.refuse(session, xid, wall, requester, code);
                     }
                 }
             }
@@ -751,11 +751,11 @@ impl Pipeline {
     ) -> Result<(), ErrorCode> {
         match self.check_session(session, cnxn, || local::makes_ephemeral(op)) {
             // The client ends its session, whichever server the leader takes for its own. A local session ends at once,
-            // before the answers to requests that are still under way on the old connection.
+            // before the replies to requests that are still under way on the old connection.
             Err(SessionError::Moved) if *op == WriteOp::CloseSession && !self.is_local(session) => {}
             Err(SessionError::Moved) => return Err(ErrorCode::SessionMoved),
             Err(SessionError::Expired) => return Err(ErrorCode::SessionExpired),
-            Ok(()) if self.keeper != KeeperSupport::Everywhere && prepare::ends_apache_before_3_7(op) => {
+            Ok(()) if self.keeper != KeeperSupport::Everywhere && prepare::crashes_apache_before_3_7(op) => {
                 return Err(ErrorCode::BadArguments);
             }
             Ok(()) if self.serves_3_4 && op.is_newer_than_3_4() => return Err(ErrorCode::Unimplemented),
@@ -782,13 +782,13 @@ impl Pipeline {
 
     /// Refuses a write because the log has no space.
     pub fn refuse_write(&mut self, request: &WriteRequest<'_>) {
-        let asker = Requester::new(request.writer.cnxn, request.sent.xid, request.capture, self.head.tree());
-        self.answer_in_turn(&Outcome::Failed(ErrorCode::OperationTimeout.code()), asker, SessionChange::None);
+        let requester = Requester::new(request.writer.cnxn, request.sent.xid, request.capture, self.head.tree());
+        self.reply_in_order(&Outcome::Failed(ErrorCode::OperationTimeout.code()), requester, SessionChange::None);
     }
 
     /// Closes a connection whose session cannot be opened, because the log has no space.
     pub fn refuse_session(&mut self, cnxn: CnxnId) {
-        self.answers.push(OrderingReply::NoSpace(cnxn));
+        self.replies.push(OrderingReply::NoSpace(cnxn));
     }
 
     /// Whether a write over this connection may use the session.
@@ -814,7 +814,7 @@ impl Pipeline {
     }
 
     /// Answers from the newest state once that is committed. The request has no place in the order.
-    fn list_ephemerals(&mut self, session: SessionId, prefix: Option<&str>, asker: Requester) {
+    fn list_ephemerals(&mut self, session: SessionId, prefix: Option<&str>, requester: Requester) {
         let outcome = match prefix {
             Some(prefix) => Outcome::Paths(self.head.ephemerals_below(session, prefix).cloned().collect()),
             None => Outcome::Failed(ErrorCode::MarshallingError.code()),
@@ -822,22 +822,22 @@ impl Pipeline {
         if let Outcome::Paths(paths) = &outcome {
             self.work.spend_on(cost::VISIT * paths.len(), || Job::Read(session, prefix.map(str::to_owned)));
         }
-        self.answer_in_turn(&outcome, asker, SessionChange::None);
+        self.reply_in_order(&outcome, requester, SessionChange::None);
     }
 
     /// Answers a request without a place in the order, after all earlier writes.
-    fn answer_in_turn(&mut self, outcome: &Outcome<'_>, asker: Requester, session: SessionChange) {
+    fn reply_in_order(&mut self, outcome: &Outcome<'_>, requester: Requester, session: SessionChange) {
         let zxid = self.head.tree().zxid();
         let results = match self.outstanding.back_mut() {
             _ if !self.results.is_empty() => &mut self.results,
             Some(last) => &mut last.results,
-            None => return self.answers.push(OrderingReply::replied(zxid, asker, outcome, session)),
+            None => return self.replies.push(OrderingReply::replied(zxid, requester, outcome, session)),
         };
-        results.push(zxid, None, asker, outcome, session);
+        results.push(zxid, None, requester, outcome, session);
         self.accepted += 1;
     }
 
-    fn close(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Requester) {
+    fn close(&mut self, session: SessionId, xid: i32, wall: WallMs, requester: Requester) {
         self.sessions.mark_closing(session);
         self.work.spend_on(self.head.close_session_work(session), || Job::SessionEnd(session));
         // Servers delete every ephemeral that they know. Only a server with an incomplete snapshot of Apache needs the
@@ -850,7 +850,13 @@ impl Pipeline {
         let paths = self.head.ephemerals_of(session).take_while(fits).map(|path| path.to_string().into()).collect();
         let header = self.next_header(session, xid, wall);
         let close = Txn::CloseSession { paths: Some(paths) };
-        self.propose(header, &close, LookupHint::Unknown, asker, SessionChange::Closed(session, EndedBy::of_xid(xid)));
+        self.propose(
+            header,
+            &close,
+            LookupHint::Unknown,
+            requester,
+            SessionChange::Closed(session, EndedBy::of_xid(xid)),
+        );
     }
 
     /// Records a session's timeout again if a reconnect has raised it. The next leader would otherwise expire the
@@ -869,9 +875,9 @@ impl Pipeline {
     }
 
     /// A refused write also gets a place in the order, as an error.
-    fn refuse(&mut self, session: SessionId, xid: i32, wall: WallMs, asker: Requester, code: ErrorCode) {
+    fn refuse(&mut self, session: SessionId, xid: i32, wall: WallMs, requester: Requester, code: ErrorCode) {
         let header = self.next_header(session, xid, wall);
-        self.propose(header, &Txn::Error { err: code.code() }, LookupHint::Unknown, asker, SessionChange::None);
+        self.propose(header, &Txn::Error { err: code.code() }, LookupHint::Unknown, requester, SessionChange::None);
     }
 
     fn propose(
@@ -879,7 +885,7 @@ impl Pipeline {
         header: TxnHeader,
         txn: &Txn<'_>,
         found: LookupHint,
-        asker: Requester,
+        requester: Requester,
         session: SessionChange,
     ) {
         if let Txn::CreateSession { .. } | Txn::CloseSession { .. } = txn {
@@ -887,7 +893,7 @@ impl Pipeline {
             self.session_undo.push_back((header.zxid, header.session, before_ms));
         }
         let outcome = self.head.apply_found(&header, txn, &[found.into()], &mut self.results.changes);
-        self.accept(header, txn, &outcome, asker, session);
+        self.accept(header, txn, &outcome, requester, session);
     }
 
     #[inline(always)]
@@ -896,11 +902,11 @@ impl Pipeline {
         header: TxnHeader,
         txn: &Txn<'_>,
         outcome: &Outcome<'_>,
-        asker: Requester,
+        requester: Requester,
         session: SessionChange,
     ) {
         self.add_proposal(header.zxid, |out, digest| LoggedTxn::encode_parts(out, &header, txn, digest));
-        self.results.push(header.zxid, Some(header.time), asker, outcome, session);
+        self.results.push(header.zxid, Some(header.time), requester, outcome, session);
     }
 
     /// Adds the transaction that was applied last. `encode` appends it, and gets the digest of the head. The caller
@@ -951,13 +957,13 @@ mod tests {
     }
 
     fn attach(pipeline: &mut Pipeline, now: Instant, slot: u32, session: SessionId) {
-        let ask = OrderingRequest::Attach {
+        let request = OrderingRequest::Attach {
             cnxn: cnxn(slot),
             session,
             timeout_ms: TIMEOUT_MS,
             password: session::password(session).to_vec(),
         };
-        pipeline.handle(now, WallMs(0), ask);
+        pipeline.handle(now, WallMs(0), request);
     }
 
     #[test]
@@ -1036,14 +1042,14 @@ mod tests {
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
         assert!(pipeline.take_replies().is_empty(), "the end of the session is not committed yet");
         let end = pipeline.head().tree().zxid();
-        let answers = pipeline.take_learner_replies();
+        let replies = pipeline.take_learner_replies();
         assert!(
-            matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: false, .. })] if behind == end),
-            "{answers:?}"
+            matches!(replies[..], [(behind, OrderingReply::Revalidated { valid: false, .. })] if behind == end),
+            "{replies:?}"
         );
         commit_all(&mut pipeline);
-        let answers = pipeline.take_replies();
-        assert!(matches!(answers[..], [OrderingReply::Attached { session: None, .. }]), "{answers:?}");
+        let replies = pipeline.take_replies();
+        assert!(matches!(replies[..], [OrderingReply::Attached { session: None, .. }]), "{replies:?}");
     }
 
     /// kazoo looks for a lock's znode after a reconnection, and creates another one if there is none.
@@ -1060,13 +1066,13 @@ mod tests {
         let revalidation = Revalidation { session, timeout_ms: TIMEOUT_MS, sends_fence: false };
         pipeline.handle(now, WallMs(0), OrderingRequest::Revalidate { cnxn: learner, revalidation });
         let end = pipeline.head().tree().zxid();
-        let answers = pipeline.take_learner_replies();
-        assert!(matches!(answers[..], [(behind, OrderingReply::Revalidated { valid: true, .. })] if behind == end));
+        let replies = pipeline.take_learner_replies();
+        assert!(matches!(replies[..], [(behind, OrderingReply::Revalidated { valid: true, .. })] if behind == end));
         commit_all(&mut pipeline);
-        let answers = pipeline.take_replies();
+        let replies = pipeline.take_replies();
         assert!(
-            matches!(answers[..], [OrderingReply::Moved(_), OrderingReply::Attached { session: Some(_), .. }]),
-            "{answers:?}"
+            matches!(replies[..], [OrderingReply::Moved(_), OrderingReply::Attached { session: Some(_), .. }]),
+            "{replies:?}"
         );
     }
 
@@ -1090,21 +1096,21 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_no_write_can_change_are_immediate() {
+    fn replies_that_no_write_can_change_are_immediate() {
         let (mut pipeline, session) = with_a_session();
         attach(&mut pipeline, Instant(1000), 1, session);
         attach(&mut pipeline, Instant(1000), 2, SessionId(77));
-        let answers = pipeline.take_replies();
+        let replies = pipeline.take_replies();
         assert!(
             matches!(
-                answers[..],
+                replies[..],
                 [
                     OrderingReply::Close(_),
                     OrderingReply::Attached { session: Some(_), .. },
                     OrderingReply::Attached { session: None, .. }
                 ]
             ),
-            "{answers:?}"
+            "{replies:?}"
         );
     }
 }

@@ -84,7 +84,7 @@ impl Default for Rules {
 
 impl Rules {
     /// The rules while a learner runs Apache 3.4, which accepts only 1 KiB more than `jute.maxbuffer`.
-    pub fn beside_3_4(self) -> Rules {
+    pub fn for_apache_3_4(self) -> Rules {
         Rules { txn_bytes_max: self.txn_bytes_max.min(self.txn_bytes_max / 2 + 1024), ..self }
     }
 
@@ -255,7 +255,7 @@ impl Validator<'_> {
         let (path, acl, parent) = prepare_create(head, path, (*self.found, checked), acl, mode, ids, rules)?;
         let hash = self.found.hash(head.tree(), &path);
         let vacancy = check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(self.exceeded))?;
-        if has_no_time_to_live(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
+        if lacks_ttl(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
             return Err(ErrorCode::BadArguments);
         }
         *self.found = LookupHint::Vacant(vacancy);
@@ -431,7 +431,7 @@ fn prepare_delete_tree(
         if node.child_count() > 0 {
             rules.check_acl(node, perms::DELETE, ids)?;
         }
-        if is_limit_of_nothing(&path) {
+        if is_limit_without_path(&path) {
             return Err(ErrorCode::BadArguments);
         }
         for child in node.children() {
@@ -485,17 +485,17 @@ pub fn prepare_delete_container<'a>(head: &DataTree, path: &'a str) -> Result<Tx
 #[inline(always)]
 fn prepare_create<'a, 'head>(
     head: &'head DataTree,
-    asked: Cow<'a, str>,
+    requested: Cow<'a, str>,
     (hint, checked): (LookupHint, Checked),
     acl: Option<AclList>,
     mode: CreateMode,
     ids: &[Id],
     rules: &Rules,
 ) -> Result<(Cow<'a, str>, AclList, Znode<'head>), ErrorCode> {
-    let no_parent = || if asked == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
-    let (parent_path, _) = path::split(&asked).ok_or_else(no_parent)?;
-    let is_valid = checked.path || path::validate(&asked).is_ok();
-    if !is_valid && asked.contains('\0') {
+    let no_parent = || if requested == NO_PATH { ErrorCode::MarshallingError } else { ErrorCode::BadArguments };
+    let (parent_path, _) = path::split(&requested).ok_or_else(no_parent)?;
+    let is_valid = checked.path || path::validate(&requested).is_ok();
+    if !is_valid && requested.contains('\0') {
         return Err(ErrorCode::BadArguments);
     }
     let acl = match acl {
@@ -503,9 +503,13 @@ fn prepare_create<'a, 'head>(
         acl => fix_up_acl(acl.as_ref(), ids, rules)?,
     };
     let parent = check_parent(head, parent_path, hint, ids, rules)?;
-    let path = if mode.is_sequential() { with_sequence(&asked, parent.children_meta().cversion).into() } else { asked };
+    let path = if mode.is_sequential() {
+        with_sequence(&requested, parent.children_meta().cversion).into()
+    } else {
+        requested
+    };
     // A sequence number keeps a path valid, and may make it so.
-    if !is_valid && path::validate(&path).is_err() || is_limit_of_nothing(&path) {
+    if !is_valid && path::validate(&path).is_err() || is_limit_without_path(&path) {
         return Err(ErrorCode::BadArguments);
     }
     Ok((path, acl, parent))
@@ -578,28 +582,28 @@ pub(super) fn check_set_data(
 }
 
 /// Whether Apache's leader accepts this write, and its servers then end. Learners must not forward it.
-pub fn ends_apaches_server(op: &WriteOp<'_>) -> bool {
+pub fn crashes_apache(op: &WriteOp<'_>) -> bool {
     match op {
-        WriteOp::Create { op, path, flags, .. } => has_no_time_to_live(*op, *flags) || is_limit_of_nothing(path),
-        WriteOp::Delete { path, .. } => is_limit_of_nothing(path),
+        WriteOp::Create { op, path, flags, .. } => lacks_ttl(*op, *flags) || is_limit_without_path(path),
+        WriteOp::Delete { path, .. } => is_limit_without_path(path),
         WriteOp::SetData { path, data, .. } => quota::is_unreadable_count(path, data.as_deref()),
-        WriteOp::Multi(parts) => parts.iter().any(ends_apaches_server),
+        WriteOp::Multi(parts) => parts.iter().any(crashes_apache),
         _ => false,
     }
 }
 
 /// Whether Apache's servers before 3.7 cannot survive this write. A leader cannot tell them from later releases.
-pub fn ends_apache_before_3_7(op: &WriteOp<'_>) -> bool {
+pub fn crashes_apache_before_3_7(op: &WriteOp<'_>) -> bool {
     match op {
         WriteOp::Create { path, data, .. } => quota::is_unreadable_before_3_7(path, data.as_deref(), true),
         WriteOp::SetData { path, data, .. } => quota::is_unreadable_before_3_7(path, data.as_deref(), false),
-        WriteOp::Multi(parts) => parts.iter().any(ends_apache_before_3_7),
+        WriteOp::Multi(parts) => parts.iter().any(crashes_apache_before_3_7),
         _ => false,
     }
 }
 
 /// Whether `createTTL` has the flags of another kind of znode. The owner would encode a time to live without a time.
-fn has_no_time_to_live(op: OpCode, flags: i32) -> bool {
+fn lacks_ttl(op: OpCode, flags: i32) -> bool {
     op == OpCode::CreateTtl && CreateMode::from_wire(flags).is_some_and(|mode| !mode.is_ttl())
 }
 
@@ -607,7 +611,7 @@ fn has_no_time_to_live(op: OpCode, flags: i32) -> bool {
 /// quota without a path. They cut the path at the first `/zookeeper_limits`, also in a longer name
 /// (`DataTree.traverseNode`). And they cut the length of `/zookeeper/quota` off any parent that begins with
 /// `/zookeeper` (`DataTree.deleteNode`), and then ignore blank names (`PathTrie.split`).
-fn is_limit_of_nothing(path: &str) -> bool {
+fn is_limit_without_path(path: &str) -> bool {
     const LIMITS: &str = "/zookeeper_limits";
     let Some(parent) = path.strip_suffix(LIMITS) else { return false };
     let mut quota_path = parent.chars().skip(tree::QUOTA.len());
@@ -620,7 +624,7 @@ fn check_path_shape(path: &str) -> Result<(), ErrorCode> {
     let reserved = matches!(path, "/" | tree::ZOOKEEPER | tree::QUOTA | tree::CONFIG);
     // Without a branch for each byte, the compiler vectorises the search.
     let has_nul = path.bytes().fold(false, |found, byte| found | (byte == 0));
-    let is_valid = (path.starts_with('/') || path.contains('/')) && !has_nul && !is_limit_of_nothing(path);
+    let is_valid = (path.starts_with('/') || path.contains('/')) && !has_nul && !is_limit_without_path(path);
     if reserved || !is_valid { Err(ErrorCode::BadArguments) } else { Ok(()) }
 }
 
@@ -656,8 +660,8 @@ pub(super) fn check_version(expected: i32, found: i32) -> Result<i32, ErrorCode>
 
 /// Replaces `auth` entries by the client's identities, removes duplicates, and refuses entries that no scheme can match
 /// (`PrepRequestProcessor.fixupACL`).
-fn fix_up_acl(asked: Option<&AclList>, ids: &[Id], rules: &Rules) -> Result<AclList, ErrorCode> {
-    let list = asked.ok_or(ErrorCode::InvalidAcl)?;
+fn fix_up_acl(requested: Option<&AclList>, ids: &[Id], rules: &Rules) -> Result<AclList, ErrorCode> {
+    let list = requested.ok_or(ErrorCode::InvalidAcl)?;
     let Some(entries) = list.entries() else { return Ok(AclList::OPEN) };
     let ids_bytes: usize = ids.iter().map(|id| id.id.len()).sum();
     let auths = entries.iter().filter(|entry| entry.id.scheme == "auth").count();
@@ -743,8 +747,8 @@ mod tests {
             assert_eq!(create(&head, &path), expected, "{path}");
             let flags = CreateMode::Persistent as i32;
             let op = |op| WriteOp::Create { op, path: path.as_str().into(), data: None, acl: None, flags, ttl_ms: 1 };
-            assert_eq!(ends_apaches_server(&WriteOp::Multi(vec![op(OpCode::Create)])), expected.is_err());
-            assert!(ends_apaches_server(&op(OpCode::CreateTtl)), "it has no time to live");
+            assert_eq!(crashes_apache(&WriteOp::Multi(vec![op(OpCode::Create)])), expected.is_err());
+            assert!(crashes_apache(&op(OpCode::CreateTtl)), "it has no time to live");
             let txn = Txn::Create {
                 path: path.into(),
                 data: None,
@@ -777,7 +781,7 @@ mod tests {
             let result =
                 prepare(&head, op.clone(), Checked::default(), &[], &rules, &mut Vec::new(), &mut LookupHint::Unknown);
             let is_refused = result == Err(ErrorCode::BadArguments);
-            assert_eq!(ends_apaches_server(&WriteOp::Multi(vec![op])), is_refused);
+            assert_eq!(crashes_apache(&WriteOp::Multi(vec![op])), is_refused);
             is_refused
         };
         let set = |path: &'static str, data: Option<&'static str>| WriteOp::SetData {
@@ -798,7 +802,7 @@ mod tests {
             let data = Some(limits.as_bytes().into());
             let op = WriteOp::Create { op: OpCode::Create, path, data, acl: Some(AclList::OPEN), flags: 0, ttl_ms: -1 };
             for op in [op.clone(), set(stats, Some(limits))] {
-                assert_eq!(ends_apache_before_3_7(&WriteOp::Multi(vec![op])), !is_readable_before_3_7, "{limits}");
+                assert_eq!(crashes_apache_before_3_7(&WriteOp::Multi(vec![op])), !is_readable_before_3_7, "{limits}");
             }
             let result = prepare(
                 &head,

@@ -18,7 +18,7 @@ pub const QUOTAS_MAX: usize = 1000;
 #[derive(Default)]
 pub struct QuotaLog {
     /// When each quota had its last line, and how often it was exceeded since.
-    told: BTreeMap<(String, Measure), (Instant, u64)>,
+    logged: BTreeMap<(String, Measure), (Instant, u64)>,
     /// How many writes were refused, by top-level znode. At most `QUOTAS_MAX` are counted.
     refused: BTreeMap<String, u64>,
 }
@@ -44,7 +44,7 @@ impl QuotaLog {
         }
         let key = (exceeded.quota_path.clone(), exceeded.measure);
         let is_over = |at: Instant| now.since_ms(at) >= INTERVAL_MS;
-        if let Some((at, silent)) = self.told.get_mut(&key) {
+        if let Some((at, silent)) = self.logged.get_mut(&key) {
             if !is_over(*at) {
                 *silent += 1;
                 return None;
@@ -55,13 +55,13 @@ impl QuotaLog {
                 silent => format!("[{} times] Message: {exceeded}", silent + 1),
             });
         }
-        if self.told.len() >= QUOTAS_MAX {
-            self.told.retain(|_, (at, _)| !is_over(*at));
-            if self.told.len() >= QUOTAS_MAX {
+        if self.logged.len() >= QUOTAS_MAX {
+            self.logged.retain(|_, (at, _)| !is_over(*at));
+            if self.logged.len() >= QUOTAS_MAX {
                 return None;
             }
         }
-        self.told.insert(key, (now, 0));
+        self.logged.insert(key, (now, 0));
         Some(format!("Message:{exceeded}"))
     }
 }
@@ -78,16 +78,16 @@ mod tests {
     fn an_exceeded_quota_is_logged_at_once_and_then_rarely() {
         let mut log = QuotaLog::default();
         let now = Instant(5);
-        let told = "Message:Quota exceeded: /a [current count=3, softCountLimit=2]";
-        assert_eq!(log.line(now, &exceeded("/a", Measure::Count, 3)).as_deref(), Some(told));
+        let expected = "Message:Quota exceeded: /a [current count=3, softCountLimit=2]";
+        assert_eq!(log.line(now, &exceeded("/a", Measure::Count, 3)).as_deref(), Some(expected));
         for current in 4..10 {
             assert_eq!(log.line(now.after_ms(INTERVAL_MS - 1), &exceeded("/a", Measure::Count, current)), None);
         }
         assert!(log.line(now, &exceeded("/a", Measure::Bytes, 4)).is_some(), "another limit");
         assert!(log.line(now, &exceeded("/b", Measure::Count, 4)).is_some(), "another path");
         let later = now.after_ms(INTERVAL_MS);
-        let told = "[7 times] Message: Quota exceeded: /a [current count=10, softCountLimit=2]";
-        assert_eq!(log.line(later, &exceeded("/a", Measure::Count, 10)).as_deref(), Some(told));
+        let expected = "[7 times] Message: Quota exceeded: /a [current count=10, softCountLimit=2]";
+        assert_eq!(log.line(later, &exceeded("/a", Measure::Count, 10)).as_deref(), Some(expected));
         assert_eq!(log.line(later, &exceeded("/a", Measure::Count, 11)), None);
     }
 
@@ -109,12 +109,13 @@ mod tests {
     #[test]
     fn the_number_of_remembered_quotas_is_limited() {
         let mut log = QuotaLog::default();
-        let told = |log: &mut QuotaLog, now, path: &str| log.line(now, &exceeded(path, Measure::Count, 3)).is_some();
+        let is_logged =
+            |log: &mut QuotaLog, now, path: &str| log.line(now, &exceeded(path, Measure::Count, 3)).is_some();
         for number in 0..QUOTAS_MAX {
-            assert!(told(&mut log, Instant(0), &format!("/{number}")));
+            assert!(is_logged(&mut log, Instant(0), &format!("/{number}")));
         }
-        assert!(!told(&mut log, Instant(1), "/more"));
-        assert!(told(&mut log, Instant(INTERVAL_MS), "/more"), "the others are forgotten");
-        assert_eq!(log.told.len(), 1);
+        assert!(!is_logged(&mut log, Instant(1), "/more"));
+        assert!(is_logged(&mut log, Instant(INTERVAL_MS), "/more"), "the others are forgotten");
+        assert_eq!(log.logged.len(), 1);
     }
 }

@@ -94,7 +94,7 @@ impl Reader<'_> {
     /// need [`Reader::replay`] instead.
     pub fn answer(&mut self, xid: i32, op: &ReadOp<'_>, out: &mut Vec<u8>) -> bool {
         let refused = match op {
-            ReadOp::SetWatches(asked) => self.restore_all(asked, out),
+            ReadOp::SetWatches(request) => self.restore_all(request, out),
             _ => Ok(()),
         };
         let start = frame::begin(out);

@@ -67,35 +67,35 @@ pub struct Replica {
     pub follows_3_4: bool,
     began: WallMs,
     next_session: i64,
-    audience: ClientsState,
+    clients: ClientsState,
     /// Number of requests so far. It gives each one its place in their order.
-    asked: u64,
+    request_count: u64,
     /// Set if new sessions are local.
     local: Option<LocalSessions>,
     /// Local sessions that are becoming global, each with its place and its timeout in ms. No client waits for the
     /// answer.
     upgrading: BTreeMap<SessionId, (u64, i32)>,
     owners: Owners,
-    /// Requests without an answer, in the order of each session.
+    /// Requests without a reply, in the order of each session.
     waiting: BySession<VecDeque<Waiting>>,
     revalidating: BTreeMap<SessionId, VecDeque<Revalidating>>,
-    /// Connections that were closed, and may have requests without an answer. While clients are served, each tick
+    /// Connections that were closed, and may have requests without a reply. While clients are served, each tick
     /// forgets the others.
-    gone: BTreeSet<CnxnId>,
-    /// SYNCs without an answer, in order.
+    disconnected: BTreeSet<CnxnId>,
+    /// SYNCs without a reply, in order.
     syncs: VecDeque<Syncing>,
     /// Sessions that were active since the last ping of the leader, with their timeouts in ms.
     touched: BTreeMap<SessionId, i32>,
     /// Newly negotiated timeouts of sessions that continue here. The tree has the original timeouts, but Apache's
-    /// leader uses those in the answers to its pings.
+    /// leader uses those in the replies to its pings.
     renegotiated: BTreeMap<SessionId, i32>,
     /// Since the last [`Replica::take_digest_check`].
     digest_check: DigestCheck,
     /// Since the last [`Replica::take_batch`].
     results: Results,
-    answers: Vec<OrderingReply>,
-    /// Answers for observers of this server, each with the last transaction before it.
-    answers_to_learners: Vec<(Zxid, OrderingReply)>,
+    replies: Vec<OrderingReply>,
+    /// Replies for observers of this server, each with the last transaction before it.
+    learner_replies: Vec<(Zxid, OrderingReply)>,
     forwards: Vec<Forward>,
 }
 
@@ -109,7 +109,7 @@ enum ClientsState {
 }
 
 struct Waiting {
-    place: u64,
+    sequence: u64,
     cnxn: CnxnId,
     request: ForwardedRequest,
     ids: Arc<Vec<Id>>,
@@ -120,15 +120,15 @@ struct Waiting {
     is_fence: bool,
     /// Set for a request that is answered here, and only waits for its turn.
     own: Option<LocalRequest>,
-    /// Further answers after that of this request.
+    /// Further replies after that of this request.
     then: Vec<OrderingReply>,
 }
 
 impl Waiting {
     /// A request for the leader, which has not got it yet.
-    fn new(place: u64, cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> Waiting {
+    fn new(sequence: u64, cnxn: CnxnId, request: ForwardedRequest, ids: Arc<Vec<Id>>, capture: bool) -> Waiting {
         Waiting {
-            place,
+            sequence,
             cnxn,
             request,
             ids,
@@ -143,17 +143,17 @@ impl Waiting {
 
 /// A client that wants to continue its session.
 struct Revalidating {
-    place: u64,
+    sequence: u64,
     cnxn: CnxnId,
     revalidation: Revalidation,
-    /// Whether the client waits for the answer to its handshake. Otherwise its writes wait.
+    /// Whether the client waits for the reply to its handshake. Otherwise its writes wait.
     is_handshake: bool,
     /// The session has ended since. The leader may not have known that when it answered.
     has_ended: bool,
 }
 
 struct Syncing {
-    place: u64,
+    sequence: u64,
     cnxn: CnxnId,
     request: ForwardedRequest,
 }
@@ -180,21 +180,21 @@ impl Replica {
             follows_3_4: false,
             began: WallMs(0),
             next_session: 0,
-            audience: ClientsState::Nobody(backlog),
-            asked: 0,
+            clients: ClientsState::Nobody(backlog),
+            request_count: 0,
             local: None,
             upgrading: BTreeMap::new(),
             owners: Owners::default(),
             waiting: BySession::default(),
             revalidating: BTreeMap::new(),
-            gone: BTreeSet::new(),
+            disconnected: BTreeSet::new(),
             syncs: VecDeque::new(),
             touched: BTreeMap::new(),
             renegotiated: BTreeMap::new(),
             digest_check: DigestCheck::default(),
             results: Results::default(),
-            answers: Vec::new(),
-            answers_to_learners: Vec::new(),
+            replies: Vec::new(),
+            learner_replies: Vec::new(),
             forwards: Vec::new(),
         }
     }
@@ -212,7 +212,7 @@ impl Replica {
 
     /// Whether clients get the results of transactions as they are committed.
     pub fn serves(&self) -> bool {
-        matches!(self.audience, ClientsState::Clients)
+        matches!(self.clients, ClientsState::Clients)
     }
 
     /// The leader says which servers know the requests of ClickHouse's Keeper.
@@ -238,9 +238,9 @@ impl Replica {
     /// Handles timeouts: ends expired local sessions.
     pub fn tick(&mut self, now: Instant) {
         self.data_tree.rest();
-        self.tidy_gone();
+        self.prune_disconnected();
         let ended = self.local.as_mut().map_or_else(Vec::new, |local| local.expire(now));
-        self.answers.extend(ended.into_iter().map(OrderingReply::Ended));
+        self.replies.extend(ended.into_iter().map(OrderingReply::Ended));
     }
 
     pub fn data_tree(&self) -> &DataTree {
@@ -271,7 +271,7 @@ impl Replica {
 
     /// What was applied without clients. To be called before [`Replica::serve`] and [`Replica::lead`].
     pub fn take_backlog(&mut self) -> Option<Box<Backlog>> {
-        let ClientsState::Nobody(backlog) = &mut self.audience else { return None };
+        let ClientsState::Nobody(backlog) = &mut self.clients else { return None };
         Some(std::mem::replace(backlog, Box::new(Backlog::new(self.data_tree.tree().zxid()))))
     }
 
@@ -285,14 +285,14 @@ impl Replica {
         self.digests
     }
 
-    /// Number of forwarded requests without an answer.
+    /// Number of forwarded requests without a reply.
     pub fn outstanding(&self) -> usize {
         self.waiting.values().map(VecDeque::len).sum()
     }
 
     /// Handles a request of a client shard.
-    pub fn handle(&mut self, now: Instant, ask: OrderingRequest) {
-        match ask {
+    pub fn handle(&mut self, now: Instant, request: OrderingRequest) {
+        match request {
             OrderingRequest::Writes(writes) => {
                 for request in writes.iter() {
                     self.write(&writes, request);
@@ -300,7 +300,7 @@ impl Replica {
             }
             OrderingRequest::OpenSession { cnxn, timeout_ms, .. } if self.local.is_some() => {
                 let session = self.local.as_mut().expect("looked at just now").open(now, cnxn, timeout_ms);
-                self.answers.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed()));
+                self.replies.push(OrderingReply::opened(cnxn, session, timeout_ms, self.committed()));
             }
             OrderingRequest::OpenSession { cnxn, timeout_ms, .. } => {
                 let session = SessionId(self.next_session);
@@ -317,16 +317,16 @@ impl Replica {
                 match self.waiting.get_mut(&session).and_then(VecDeque::back_mut) {
                     Some(last) => {
                         last.then.extend(attached);
-                        self.answers.push(OrderingReply::Revalidated { cnxn, session, valid: true });
+                        self.replies.push(OrderingReply::Revalidated { cnxn, session, valid: true });
                     }
-                    None => self.answers.extend(attached),
+                    None => self.replies.extend(attached),
                 }
             }
             OrderingRequest::Attach { cnxn, session, timeout_ms, password } => {
                 if password == session::password(session) {
                     self.attach(cnxn, session, timeout_ms);
                 } else {
-                    self.answers.push(OrderingReply::Attached { cnxn, session: None });
+                    self.replies.push(OrderingReply::Attached { cnxn, session: None });
                 }
             }
             OrderingRequest::Sync { cnxn, forward } => {
@@ -343,7 +343,7 @@ impl Replica {
             }
             OrderingRequest::Revalidate { cnxn, revalidation } => self.revalidate(cnxn, revalidation, true),
             OrderingRequest::Disconnected(cnxn) => {
-                self.gone.insert(cnxn);
+                self.disconnected.insert(cnxn);
                 self.disown(cnxn);
             }
             OrderingRequest::TouchedAtLearner(..) | OrderingRequest::Lease(_) => {}
@@ -351,7 +351,7 @@ impl Replica {
     }
 
     /// Forwards a request of an observer of this server. `cnxn` stands for its link. The observer gets the resulting
-    /// transaction; only a SYNC has an answer.
+    /// transaction; only a SYNC has a reply.
     ///
     /// If the client has moved its session meanwhile, the request must not be carried out. But the observer still waits
     /// for a transaction. So the leader gets a request that it refuses, and the error is this transaction. The new
@@ -375,7 +375,7 @@ impl Replica {
             self.owners.insert(session, cnxn);
         } else if has_moved && request.op != OpCode::CloseSession as i32 {
             return self.forwards.extend([refused(fence::ANONYMOUS), refused(request.cxid)]);
-        } else if !is_harmless(&request) {
+        } else if !is_safe_to_forward(&request) {
             return self.forwards.push(refused(request.cxid));
         }
         self.forwards.push(Forward::Request(request, Arc::new(ids)));
@@ -391,9 +391,9 @@ impl Replica {
     }
 
     fn sync(&mut self, cnxn: CnxnId, request: ForwardedRequest) {
-        let place = self.next_place();
-        self.tell_leader(Forward::Request(request.clone(), Arc::default()));
-        self.syncs.push_back(Syncing { place, cnxn, request });
+        let sequence = self.next_sequence();
+        self.send_to_leader(Forward::Request(request.clone(), Arc::default()));
+        self.syncs.push_back(Syncing { sequence, cnxn, request });
     }
 
     /// The leader has answered the oldest SYNC. Returns false if there was none.
@@ -402,11 +402,11 @@ impl Replica {
             return false;
         };
         if cnxn.is_learner() {
-            self.answers_to_learners.push((self.committed(), OrderingReply::Synced(cnxn)));
+            self.learner_replies.push((self.committed(), OrderingReply::Synced(cnxn)));
         } else {
-            self.answers.push(OrderingReply::Synced(cnxn));
+            self.replies.push(OrderingReply::Synced(cnxn));
         }
-        self.answer_own(session);
+        self.reply_locally(session);
         true
     }
 
@@ -448,8 +448,8 @@ impl Replica {
             _ if answered.is_none() => self.note_unrequested(logged),
             _ => {}
         }
-        let asked = |(cnxn, capture)| Requester::new(cnxn, header.cxid, capture, self.data_tree.tree());
-        let asker = answered.map_or_else(Requester::default, asked);
+        let to_requester = |(cnxn, capture)| Requester::new(cnxn, header.cxid, capture, self.data_tree.tree());
+        let requester = answered.map_or_else(Requester::default, to_requester);
         let session = match txn {
             Txn::CreateSession { timeout_ms } => {
                 SessionChange::Opened { session: header.session, timeout_ms: *timeout_ms }
@@ -457,11 +457,11 @@ impl Replica {
             Txn::CloseSession { .. } => SessionChange::Closed(header.session, EndedBy::of_xid(header.cxid)),
             _ => SessionChange::None,
         };
-        if let ClientsState::Nobody(backlog) = &mut self.audience {
+        if let ClientsState::Nobody(backlog) = &mut self.clients {
             backlog.apply(&mut self.data_tree, logged);
         } else {
             let outcome = self.data_tree.apply_found(header, txn, &[], &mut self.results.changes);
-            self.results.push(header.zxid, Some(header.time), asker, &outcome, session);
+            self.results.push(header.zxid, Some(header.time), requester, &outcome, session);
         }
         if self.serves() {
             self.session_changed(session);
@@ -470,7 +470,7 @@ impl Replica {
             self.evict_confirmed(header.session);
         }
         if self.serves() && answered.is_some() {
-            self.answer_own(header.session);
+            self.reply_locally(header.session);
         }
         self.limit_held();
         if !self.digests {
@@ -491,11 +491,10 @@ impl Replica {
             }
             SessionChange::Closed(session, _) => {
                 let waiting = self.waiting.remove(&session).unwrap_or_default();
-                self.answers.extend(waiting.into_iter().flat_map(|waiting| waiting.then));
+                self.replies.extend(waiting.into_iter().flat_map(|waiting| waiting.then));
                 self.end_attached(session);
-                let asking = self.revalidating.get_mut(&session).into_iter().flatten();
-                for asking in asking {
-                    asking.has_ended = true;
+                for revalidating in self.revalidating.get_mut(&session).into_iter().flatten() {
+                    revalidating.has_ended = true;
                 }
                 self.forget_owner(session);
                 self.touched.remove(&session);
@@ -504,10 +503,10 @@ impl Replica {
         }
     }
 
-    /// Clients get the answers after this transaction, and must not believe that the session continues.
+    /// Clients get the replies after this transaction, and must not believe that the session continues.
     fn end_attached(&mut self, ended: SessionId) {
-        for answer in &mut self.answers {
-            answer.end_attached(ended);
+        for reply in &mut self.replies {
+            reply.end_attached(ended);
         }
     }
 
@@ -547,12 +546,12 @@ impl Replica {
 
     /// Messages to the client shards, to be sent after the batch of [`Replica::take_batch`].
     pub fn take_replies(&mut self) -> Vec<OrderingReply> {
-        std::mem::take(&mut self.answers)
+        std::mem::take(&mut self.replies)
     }
 
-    /// Answers for observers of this server, in order, each with the last transaction before it.
+    /// Replies for observers of this server, in order, each with the last transaction before it.
     pub fn take_learner_replies(&mut self) -> Vec<(Zxid, OrderingReply)> {
-        std::mem::take(&mut self.answers_to_learners)
+        std::mem::take(&mut self.learner_replies)
     }
 
     /// Messages to the leader, in order.
@@ -568,7 +567,7 @@ impl Replica {
             Some(local) if is_local => local.check(session, cnxn).is_ok(),
             _ => self.owners.is_owner(session, cnxn),
         };
-        // A client ends its session over any connection. But a local one ends at once, before the answers to requests
+        // A client ends its session over any connection. But a local one ends at once, before the replies to requests
         // that are still under way on the old connection.
         let may_end = op == WriteOp::CloseSession && !is_local;
         let mut may_write = owns || may_end;
@@ -576,7 +575,7 @@ impl Replica {
             may_write = true;
         }
         if !may_write {
-            return self.answers.push(OrderingReply::Close(cnxn));
+            return self.replies.push(OrderingReply::Close(cnxn));
         }
         if self.keeper == KeeperSupport::Nowhere && op.is_keeper_only() {
             // Another server leads now, which does not know the request. The client asks again for the features.
@@ -585,7 +584,7 @@ impl Replica {
                 local.disown(&BTreeSet::from([cnxn]));
             }
             self.disown(cnxn);
-            return self.answers.push(OrderingReply::Undecided(cnxn));
+            return self.replies.push(OrderingReply::Undecided(cnxn));
         }
         let admission = self.local.as_mut().map_or(Admission::Plain, |local| local.admit(session, &op));
         if let Admission::Upgraded(timeout_ms) = admission {
@@ -599,17 +598,17 @@ impl Replica {
             // Apache's leader does not survive some requests that it cannot read.
             WriteOp::Refused(code) => Some(LocalRequest::Refused(code)),
             op if self.follows_3_4 && op.is_newer_than_3_4() => Some(LocalRequest::Refused(ErrorCode::Unimplemented)),
-            op if prepare::ends_apaches_server(&op) => Some(LocalRequest::Refused(ErrorCode::BadArguments)),
+            op if prepare::crashes_apache(&op) => Some(LocalRequest::Refused(ErrorCode::BadArguments)),
             _ => None,
         };
         let request = ForwardedRequest { session, cxid: sent.xid, op: sent.op, body: writes.keep(sent.body) };
         let ids = Arc::clone(ids);
         if own.is_some() {
-            let place = self.next_place();
+            let sequence = self.next_sequence();
             let queue = self.waiting.entry(session).or_default();
-            queue.push_back(Waiting { own, ..Waiting::new(place, cnxn, request, ids, capture) });
+            queue.push_back(Waiting { own, ..Waiting::new(sequence, cnxn, request, ids, capture) });
             if queue.len() == 1 && self.serves() {
-                self.answer_own(session);
+                self.reply_locally(session);
             }
             return;
         }
@@ -637,50 +636,50 @@ impl Replica {
     /// Asks the leader to make a local session global. The client's requests follow after that.
     fn upgrade(&mut self, session: SessionId, timeout_ms: i32, cnxn: CnxnId) {
         self.owners.insert(session, cnxn);
-        let place = self.next_place();
-        self.upgrading.insert(session, (place, timeout_ms));
-        self.tell_leader(Forward::Request(create_session(session, timeout_ms), Arc::default()));
+        let sequence = self.next_sequence();
+        self.upgrading.insert(session, (sequence, timeout_ms));
+        self.send_to_leader(Forward::Request(create_session(session, timeout_ms), Arc::default()));
     }
 
     fn forward(&mut self, request: ForwardedRequest, ids: Arc<Vec<Id>>, cnxn: CnxnId, capture: bool) {
-        let place = self.next_place();
+        let sequence = self.next_sequence();
         let session = request.session;
         let is_forwarded = self.serves() && !self.owners.holds_back(session);
         if is_forwarded {
             self.forwards.push(Forward::Request(request.clone(), Arc::clone(&ids)));
         }
-        let waiting = Waiting { is_forwarded, ..Waiting::new(place, cnxn, request, ids, capture) };
+        let waiting = Waiting { is_forwarded, ..Waiting::new(sequence, cnxn, request, ids, capture) };
         self.waiting.entry(session).or_default().push_back(waiting);
         if !is_forwarded {
             self.reacquire(session);
         }
     }
 
-    /// Without a leader, the next one gets the message later: see [`Replica::ask_again`].
-    fn tell_leader(&mut self, forward: Forward) {
+    /// Without a leader, the next one gets the message later: see [`Replica::resend_requests`].
+    fn send_to_leader(&mut self, forward: Forward) {
         if self.serves() {
             self.forwards.push(forward);
         }
     }
 
-    fn next_place(&mut self) -> u64 {
-        self.asked += 1;
-        self.asked
+    fn next_sequence(&mut self) -> u64 {
+        self.request_count += 1;
+        self.request_count
     }
 
     /// Answers the first requests of a session that need no leader, unless an earlier SYNC is pending.
-    fn answer_own(&mut self, session: SessionId) {
+    fn reply_locally(&mut self, session: SessionId) {
         let first = self.waiting.get(&session).and_then(VecDeque::front);
         if first.is_some_and(|first| first.own.is_some())
             && !self.syncs.iter().any(|sync| sync.request.session == session)
         {
-            self.answer_own_now(session);
+            self.reply_locally_now(session);
         }
     }
 
-    fn answer_own_now(&mut self, session: SessionId) {
+    fn reply_locally_now(&mut self, session: SessionId) {
         while let Some(queue) = self.waiting.get_mut(&session)
-            && let Some(waiting) = take_first(queue, |waiting| waiting.own.is_some())
+            && let Some(waiting) = pop_front_if(queue, |waiting| waiting.own.is_some())
         {
             let mut change = SessionChange::None;
             let outcome = match &waiting.own {
@@ -701,8 +700,8 @@ impl Replica {
                 }
             };
             let tree = self.data_tree.tree();
-            let asker = Requester::new(waiting.cnxn, waiting.request.cxid, waiting.capture, tree);
-            self.results.push(tree.zxid(), None, asker, &outcome, change);
+            let requester = Requester::new(waiting.cnxn, waiting.request.cxid, waiting.capture, tree);
+            self.results.push(tree.zxid(), None, requester, &outcome, change);
             let at = tree.zxid();
             self.settled(at, waiting);
         }
@@ -726,10 +725,10 @@ impl Replica {
         let forwarded = queue.iter().position(|waiting| waiting.own.is_none());
         if forwarded.is_some_and(|at| at > 0 && is_answered(&queue[at])) {
             // The requests before it must be answered first.
-            self.answer_own_now(session);
+            self.reply_locally_now(session);
             queue = self.waiting.get_mut(&session)?;
         }
-        let waiting = take_first(queue, is_answered)?;
+        let waiting = pop_front_if(queue, is_answered)?;
         if queue.is_empty() {
             self.waiting.remove(&session);
         }
@@ -744,9 +743,9 @@ impl Replica {
 
     /// A request has its result, from the state after the transaction `at`.
     fn settled(&mut self, at: Zxid, mut waiting: Waiting) {
-        match &mut self.audience {
+        match &mut self.clients {
             ClientsState::Held(held) => held.settled(at, waiting),
-            _ => self.answers.append(&mut waiting.then),
+            _ => self.replies.append(&mut waiting.then),
         }
     }
 
@@ -758,8 +757,8 @@ impl Replica {
 }
 
 /// Removes the first request if it is the one.
-fn take_first(queue: &mut VecDeque<Waiting>, is_it: impl Fn(&Waiting) -> bool) -> Option<Waiting> {
-    if queue.front().is_some_and(is_it) { queue.pop_front() } else { None }
+fn pop_front_if(queue: &mut VecDeque<Waiting>, matches: impl Fn(&Waiting) -> bool) -> Option<Waiting> {
+    if queue.front().is_some_and(matches) { queue.pop_front() } else { None }
 }
 
 /// The request that opens a global session.
@@ -770,11 +769,11 @@ fn create_session(session: SessionId, timeout_ms: i32) -> ForwardedRequest {
 }
 
 /// Whether each leader can read this write, and survives it.
-fn is_harmless(request: &ForwardedRequest) -> bool {
+fn is_safe_to_forward(request: &ForwardedRequest) -> bool {
     let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
     op.is_none_or(|op| match WriteOp::decode(op, &request.body) {
         WriteOp::Refused(_) => false,
-        op => !prepare::ends_apaches_server(&op),
+        op => !prepare::crashes_apache(&op),
     })
 }
 
@@ -805,7 +804,7 @@ mod tests {
         replica
     }
 
-    /// Apache's leader expires sessions by the timeouts in the answers to its pings.
+    /// Apache's leader expires sessions by the timeouts in the replies to its pings.
     #[test]
     fn the_leader_gets_the_last_negotiated_timeout() {
         let session = SessionId(7);
@@ -860,10 +859,10 @@ mod tests {
         let password = session::password(session).to_vec();
         replica.handle(Instant(1), OrderingRequest::Attach { cnxn: second, session, timeout_ms: 30_000, password });
         replica.lose_leader();
-        assert!(matches!(replica.lead().answers[..], [.., OrderingReply::Undecided(closed)] if closed == second));
+        assert!(matches!(replica.lead().replies[..], [.., OrderingReply::Undecided(closed)] if closed == second));
     }
 
-    /// The answer to `closeSession` would come before that to the request before it.
+    /// The reply to `closeSession` would come before that to the request before it.
     #[test]
     fn a_local_session_ends_only_over_its_newest_connection() {
         let (mut replica, session, [first, second]) = with_a_local_session();
@@ -878,7 +877,7 @@ mod tests {
         assert!(replica.take_batch().is_some());
     }
 
-    /// The answer of the leader and the end of the session may arrive together, in any order.
+    /// The reply of the leader and the end of the session may arrive together, in any order.
     #[test]
     fn a_client_learns_that_its_session_has_just_ended() {
         let session = SessionId(7);
@@ -899,7 +898,7 @@ mod tests {
         }
     }
 
-    /// The answer must be at least as new as the SYNC.
+    /// The reply must be at least as new as the SYNC.
     #[test]
     fn a_learners_own_answer_waits_for_earlier_syncs() {
         let session = SessionId(7);
@@ -921,7 +920,7 @@ mod tests {
         assert_eq!(answered(&mut replica), [0; 0]);
         assert!(replica.synced());
         assert_eq!(answered(&mut replica), [1]);
-        // A transaction of the session has the same effect as the answer to the SYNC.
+        // A transaction of the session has the same effect as the reply to the SYNC.
         replica.handle(Instant(1), sync());
         write(&mut replica, 2, OpCode::GetEphemerals);
         write(&mut replica, 3, OpCode::SetData);

@@ -165,19 +165,19 @@ impl Results {
         &mut self,
         zxid: Zxid,
         time: Option<WallMs>,
-        asker: Requester,
+        requester: Requester,
         outcome: &Outcome<'_>,
         session: SessionChange,
     ) {
         let encode = |out: &mut Vec<u8>, xid| reply::encode(out, xid, zxid, outcome);
-        self.push_with(zxid, time, asker, has_moved(outcome), session, encode);
+        self.push_with(zxid, time, requester, has_moved(outcome), session, encode);
     }
 
     /// Like [`Results::push`], for a transaction on znodes that has succeeded. `body` appends the body of its reply.
     #[inline(always)]
-    pub fn push_success(&mut self, zxid: Zxid, time: WallMs, asker: Requester, body: impl FnOnce(&mut Vec<u8>)) {
+    pub fn push_success(&mut self, zxid: Zxid, time: WallMs, requester: Requester, body: impl FnOnce(&mut Vec<u8>)) {
         let encode = |out: &mut Vec<u8>, xid| reply::encode_success(out, xid, zxid, body);
-        self.push_with(zxid, Some(time), asker, false, SessionChange::None, encode);
+        self.push_with(zxid, Some(time), requester, false, SessionChange::None, encode);
     }
 
     /// `encode` appends the reply for an xid.
@@ -186,12 +186,12 @@ impl Results {
         &mut self,
         zxid: Zxid,
         time: Option<WallMs>,
-        asker: Requester,
+        requester: Requester,
         has_moved: bool,
         session: SessionChange,
         encode: impl FnOnce(&mut Vec<u8>, i32),
     ) {
-        let Requester { to, before } = asker;
+        let Requester { to, before } = requester;
         let start = self.replies.len();
         // A learner makes the replies for its clients from the transactions.
         if let Some((_, xid)) = to.filter(|(cnxn, _)| !cnxn.is_learner()) {
@@ -358,8 +358,8 @@ mod tests {
             results.changes.push(Change::open(Zxid(zxid), ChangeKind::Deleted, &format!("/{zxid}")));
             let session =
                 if is_last { SessionChange::Closed(SessionId(zxid), EndedBy::Client) } else { SessionChange::None };
-            let asker = Requester::new(cnxn, zxid as i32, is_last, &tree);
-            results.push(Zxid(zxid), Some(WallMs(zxid)), asker, &Outcome::Deleted, session);
+            let requester = Requester::new(cnxn, zxid as i32, is_last, &tree);
+            results.push(Zxid(zxid), Some(WallMs(zxid)), requester, &Outcome::Deleted, session);
         }
         results
     }

@@ -23,7 +23,7 @@ use crate::work::{self, WorkBudget, cost};
 
 /// A `setWatches` that is handled in steps.
 pub struct LongRestore {
-    asked: SetWatches<'static>,
+    request: SetWatches<'static>,
     next: Position,
     xid: i32,
     slot: Slot,
@@ -55,8 +55,8 @@ enum Restored<'a> {
 
 impl LongRestore {
     /// `None` if the request is short enough to be handled at once.
-    pub fn new(reader: &Reader<'_>, xid: i32, asked: &SetWatches<'_>) -> Option<LongRestore> {
-        let watches: usize = lists(asked).iter().filter_map(|(_, paths)| paths.as_ref()).map(Vec::len).sum();
+    pub fn new(reader: &Reader<'_>, xid: i32, request: &SetWatches<'_>) -> Option<LongRestore> {
+        let watches: usize = lists(request).iter().filter_map(|(_, paths)| paths.as_ref()).map(Vec::len).sum();
         if watches <= work::turn_units() {
             return None;
         }
@@ -64,27 +64,27 @@ impl LongRestore {
             let own_path = |path: &Option<Cow<'_, str>>| path.as_deref().map(|path| Cow::Owned(path.to_owned()));
             paths.as_ref().map(|paths| paths.iter().map(own_path).collect())
         };
-        let asked = SetWatches {
-            relative_zxid: asked.relative_zxid,
-            data: own(&asked.data),
-            exist: own(&asked.exist),
-            child: own(&asked.child),
-            persistent: own(&asked.persistent),
-            recursive: own(&asked.recursive),
+        let request = SetWatches {
+            relative_zxid: request.relative_zxid,
+            data: own(&request.data),
+            exist: own(&request.exist),
+            child: own(&request.child),
+            persistent: own(&request.persistent),
+            recursive: own(&request.recursive),
         };
         let slot = reader.slot;
         let rules = *reader.rules;
-        Some(LongRestore { asked, next: Position::default(), xid, slot, ids: reader.ids.to_vec(), rules })
+        Some(LongRestore { request, next: Position::default(), xid, slot, ids: reader.ids.to_vec(), rules })
     }
 
     /// Appends the next missed events, and after the last watch the reply. Returns whether it has done that. The
     /// reply shows the newest version, so the events that restored watches have had meanwhile must precede it.
     pub fn step(&mut self, shard: ShardState<'_>, budget: &mut WorkBudget, out: &mut Vec<u8>) -> bool {
         let ShardState { tree, watches, lists, recent } = shard;
-        let LongRestore { asked, next, xid, slot, ids, rules } = self;
+        let LongRestore { request, next, xid, slot, ids, rules } = self;
         let mut reader =
             Reader { tree, watches, lists, recent, slot: *slot, ids, rules, request_bytes_max: None, exceeded: None };
-        let err = match reader.restore_some(asked, next, budget, |restored| put_missed(out, restored)) {
+        let err = match reader.restore_some(request, next, budget, |restored| put_missed(out, restored)) {
             Ok(false) => return false,
             Ok(true) => 0,
             Err(error) => error.code(),
@@ -96,23 +96,23 @@ impl LongRestore {
 
 impl Reader<'_> {
     /// Restores all watches, and appends the missed events of the one-shot ones.
-    pub(super) fn restore_all(&mut self, asked: &SetWatches<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+    pub(super) fn restore_all(&mut self, request: &SetWatches<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
         let budget = &mut WorkBudget::unlimited();
-        self.restore_some(asked, &mut Position::default(), budget, |restored| put_missed(out, restored)).map(drop)
+        self.restore_some(request, &mut Position::default(), budget, |restored| put_missed(out, restored)).map(drop)
     }
 
     /// Restores the watches of a client that has persistent ones. They are all set on one version, up to which the
     /// result replays their events. It then sends the reply.
-    pub fn replay(&mut self, now: Instant, xid: i32, asked: &SetWatches<'_>, timeout_ms: u64) -> Replay {
+    pub fn replay(&mut self, now: Instant, xid: i32, request: &SetWatches<'_>, timeout_ms: u64) -> Replay {
         let mut watches = Vec::new();
         let mut one_shots = Vec::new();
         let collect = |restored| match restored {
             Restored::Missed(watch, event, path) => one_shots.push((watch, event, path)),
             Restored::Persistent(path, is_recursive) => watches.push((path, is_recursive)),
         };
-        let result = self.restore_some(asked, &mut Position::default(), &mut WorkBudget::unlimited(), collect);
+        let result = self.restore_some(request, &mut Position::default(), &mut WorkBudget::unlimited(), collect);
         let reply = ReplyHeader { xid, zxid: self.tree.zxid(), err: result.err().map_or(0, ErrorCode::code) };
-        let seen = asked.relative_zxid;
+        let seen = request.relative_zxid;
         let ids = (!self.rules.skip_acl).then_some(self.ids);
         Replay::new(now, self.recent, self.tree, ReplayRequest { reply, seen, timeout_ms, watches, one_shots, ids })
     }
@@ -121,12 +121,12 @@ impl Reader<'_> {
     /// which no real client sends, without undoing earlier watches.
     fn restore_some<'p>(
         &mut self,
-        asked: &'p SetWatches<'_>,
+        request: &'p SetWatches<'_>,
         next: &mut Position,
         budget: &mut WorkBudget,
         mut report: impl FnMut(Restored<'p>),
     ) -> Result<bool, ErrorCode> {
-        for (kind, paths) in &lists(asked)[next.list..] {
+        for (kind, paths) in &lists(request)[next.list..] {
             for path in &paths.as_ref().ok_or(ErrorCode::MarshallingError)?[next.path..] {
                 if budget.is_spent() {
                     return Ok(false);
@@ -136,7 +136,7 @@ impl Reader<'_> {
                 match *kind {
                     ListKind::OneShot(watch) => {
                         let path = path.as_deref().ok_or(ErrorCode::MarshallingError)?;
-                        if let Some(event) = self.restore_one_shot(watch, path, asked.relative_zxid) {
+                        if let Some(event) = self.restore_one_shot(watch, path, request.relative_zxid) {
                             report(Restored::Missed(watch, event, path));
                         }
                     }
@@ -179,13 +179,13 @@ impl Reader<'_> {
 }
 
 /// The lists of a request, in the order in which they are handled.
-fn lists<'p, 'a>(asked: &'p SetWatches<'a>) -> [(ListKind, &'p Paths<'a>); 5] {
+fn lists<'p, 'a>(request: &'p SetWatches<'a>) -> [(ListKind, &'p Paths<'a>); 5] {
     [
-        (ListKind::OneShot(WatchKind::Data), &asked.data),
-        (ListKind::OneShot(WatchKind::Exist), &asked.exist),
-        (ListKind::OneShot(WatchKind::Child), &asked.child),
-        (ListKind::Persistent { is_recursive: false }, &asked.persistent),
-        (ListKind::Persistent { is_recursive: true }, &asked.recursive),
+        (ListKind::OneShot(WatchKind::Data), &request.data),
+        (ListKind::OneShot(WatchKind::Exist), &request.exist),
+        (ListKind::OneShot(WatchKind::Child), &request.child),
+        (ListKind::Persistent { is_recursive: false }, &request.persistent),
+        (ListKind::Persistent { is_recursive: true }, &request.recursive),
     ]
 }
 

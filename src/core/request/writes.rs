@@ -233,11 +233,11 @@ mod tests {
     fn only_the_first_write_follows_the_reads() {
         let mut writes = Writes::checked(writer(), frames(&[OpCode::Delete; 3])).unwrap();
         writes.capture = true;
-        let told = |request: WriteRequest<'_>| format!("{} {:?} {}", request.sent.xid, request.op, request.capture);
+        let describe = |request: WriteRequest<'_>| format!("{} {:?} {}", request.sent.xid, request.op, request.capture);
         let expected = [(1, true), (2, false), (3, false)]
             .map(|(xid, capture)| format!("{xid} Delete {{ path: \"/{xid}\", version: -1 }} {capture}"));
-        assert_eq!(writes.iter().map(told).collect::<Vec<_>>(), expected);
-        assert_eq!(writes.split().map(|alone| told(alone.first())).collect::<Vec<_>>(), expected);
+        assert_eq!(writes.iter().map(describe).collect::<Vec<_>>(), expected);
+        assert_eq!(writes.split().map(|alone| describe(alone.first())).collect::<Vec<_>>(), expected);
         assert_eq!(writes.targets().map(|target| target.path).collect::<Vec<_>>(), [b"/1", b"/2", b"/3"]);
     }
 

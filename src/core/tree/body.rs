@@ -269,7 +269,7 @@ impl<'a> Body<'a> {
 
     /// Replaces everything but label, ACL and descendants. `data` stays if it is `None`.
     #[inline(always)]
-    // SAFETY: the caller has asked `fits`. Meanwhile, nobody else reads more of this body than version, label and
+    // SAFETY: the caller has checked `fits`. Meanwhile, nobody else reads more of this body than version, label and
     // pointer.
     pub(super) unsafe fn overwrite(self, digest: u32, meta: &[u8], children: u32, data: Option<&[u8]>) {
         let meta_at = self.meta_at();
@@ -407,7 +407,7 @@ impl OwnedBody {
 
     /// Puts the body into a version, before an older body.
     #[inline]
-    pub(super) fn date(self, version: u64, older: *mut Head) -> *mut Head {
+    pub(super) fn into_version(self, version: u64, older: *mut Head) -> *mut Head {
         let head = self.0.as_ptr();
         std::mem::forget(self);
         // SAFETY: nobody else has this body yet.

@@ -1,4 +1,4 @@
-//! What the steps of a write tell each other about its path, so that it is hashed once and looked up once.
+//! What the steps of a write pass on about its path, so that it is hashed once and looked up once.
 
 use super::index::{Id, PathHash, PathHasher};
 use super::store::{FETCHED_AT_ONCE, Prefetch};

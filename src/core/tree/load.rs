@@ -162,7 +162,7 @@ impl Loader {
         }
         let types = ExtendedTypes::Off;
         let digest_log = VecDeque::new();
-        let unwanted = Default::default();
+        let scratch_changes = Default::default();
         let ephemeral_count = ephemerals.values().map(BTreeSet::len).sum();
         Ok(DataTree {
             newest,
@@ -174,7 +174,7 @@ impl Loader {
             acls,
             quotas,
             digest_log,
-            unwanted,
+            scratch_changes,
             checkpoint: Default::default(),
         })
     }

@@ -279,7 +279,7 @@ pub struct DataTree {
     quotas: Quotas,
     digest_log: VecDeque<(Zxid, u64)>,
     /// Memory for changes that nobody looks at. Empty between transactions.
-    unwanted: Changes,
+    scratch_changes: Changes,
     checkpoint: Checkpoint,
 }
 
@@ -511,10 +511,10 @@ impl DataTree {
 
     /// Like [`DataTree::apply`]. `hints` is empty, or has one for each of the [parts](Txn::applied_parts).
     pub fn apply_hinted<'a>(&mut self, header: &TxnHeader, txn: &Txn<'a>, hints: &[PartHint]) -> Outcome<'a> {
-        let mut unwanted = std::mem::take(&mut self.unwanted);
-        let outcome = self.apply_found(header, txn, hints, &mut unwanted);
-        unwanted.clear(SCRATCH_CHANGES_MAX);
-        self.unwanted = unwanted;
+        let mut scratch_changes = std::mem::take(&mut self.scratch_changes);
+        let outcome = self.apply_found(header, txn, hints, &mut scratch_changes);
+        scratch_changes.clear(SCRATCH_CHANGES_MAX);
+        self.scratch_changes = scratch_changes;
         outcome
     }
 
@@ -541,7 +541,7 @@ impl DataTree {
             Txn::Multi(parts) => Outcome::Multi(self.apply_parts(header, parts, hints, changes)),
             txn => self.apply_part(header, txn, hints.first().copied().unwrap_or_default(), changes),
         };
-        self.passed(header.zxid);
+        self.on_applied(header.zxid);
         outcome
     }
 
@@ -557,7 +557,7 @@ impl DataTree {
     ) -> Stat {
         self.newest.begin();
         let stat = self.set_data(header, new, version, LookupHint::Znode(id, hash), changes).expect("it was found");
-        self.passed(header.zxid);
+        self.on_applied(header.zxid);
         stat
     }
 
@@ -576,13 +576,13 @@ impl DataTree {
         let acl = &AclList::OPEN;
         let found = LookupHint::Vacant(vacancy);
         let stat = self.create(header, new, acl, owner, parent_cversion, false, found, changes);
-        self.passed(header.zxid);
+        self.on_applied(header.zxid);
         stat.expect("its parent was found")
     }
 
     /// A transaction was applied with all its changes.
     #[inline]
-    fn passed(&mut self, zxid: Zxid) {
+    fn on_applied(&mut self, zxid: Zxid) {
         if zxid <= self.tree().zxid {
             return;
         }
@@ -898,7 +898,7 @@ impl DataTree {
         let digest_log = self.digest_log.clone();
         let seen = look(self);
         self.newest.revert(&before, self.newest.all_changed_since(&before));
-        let DataTree { newest, types, unwanted, checkpoint, .. } = std::mem::take(self);
+        let DataTree { newest, types, scratch_changes, checkpoint, .. } = std::mem::take(self);
         *self = DataTree {
             newest,
             sessions,
@@ -909,7 +909,7 @@ impl DataTree {
             acls,
             quotas,
             digest_log,
-            unwanted,
+            scratch_changes,
             checkpoint,
         };
         seen
@@ -942,7 +942,7 @@ impl DataTree {
                 }
                 Err(code) => {
                     self.undo(before, header.session, &changes.split_off(header.zxid));
-                    self.passed(header.zxid);
+                    self.on_applied(header.zxid);
                     if code == ErrorCode::MarshallingError {
                         // `next` fails only for a request that cannot be decoded.
                         let err = code.code();
@@ -959,7 +959,7 @@ impl DataTree {
             }
         }
         self.newest.keep();
-        self.passed(header.zxid);
+        self.on_applied(header.zxid);
         (Txn::Multi(txns), Outcome::Multi(outcomes))
     }
 }

@@ -129,7 +129,7 @@ impl Newest {
         znode: NewZnode,
         cells: &mut Unindexed,
     ) -> Id {
-        self.sum_up(path, &znode);
+        self.add_to_totals(path, &znode);
         self.tree.charsets.add(path, (znode.0.body().digest(), znode.0.body().data_len()));
         let id = self.store.add_unindexed(&mut self.tree.view, parent, znode.0);
         if parent.is_some() {
@@ -143,7 +143,7 @@ impl Newest {
         self.tree.view.index(cells)
     }
 
-    fn sum_up(&mut self, path: &str, new: &NewZnode) {
+    fn add_to_totals(&mut self, path: &str, new: &NewZnode) {
         let body = new.0.body();
         self.tree.znodes += 1;
         self.tree.data_bytes += (path.len() + body.data_len()) as u64;
@@ -190,7 +190,7 @@ impl Newest {
         digest: u32,
     ) -> Id {
         let znode = NewZnode::with_digest(name, data, acl, meta, digest);
-        self.sum_up(path, &znode);
+        self.add_to_totals(path, &znode);
         let view = &mut self.tree.view;
         // A znode that was deleted a short time ago still has its cell.
         let id = if has_cell && let Some(deleted) = view.find_hashed(path.as_bytes(), hash) {
@@ -224,7 +224,7 @@ impl Newest {
         let needs_path = children >= WHOLE_PATH_CHILDREN_MIN && body.label().len() < path.len() && id != ROOT;
         let needs_sharing = body.data_len() > COPIED_BYTES_MAX && body.shared().is_none();
         let counts = (needs_path || needs_sharing).then(|| Counts { children, ..body.counts() });
-        self.sum_up_meta(path, (body.digest(), digest), body.data_len());
+        self.update_meta_digest(path, (body.digest(), digest), body.data_len());
         if let Some(counts) = counts {
             self.make_parent(path, id, counts);
         }
@@ -255,7 +255,7 @@ impl Newest {
         let body = self.tree.view.newest_body(id);
         let digest = self.digester.with_meta(path, body.digest(), &packed::meta(body.meta()), meta);
         let packed = Packed::new(meta, packed::data_is_null(body.meta()));
-        self.sum_up_meta(path, (body.digest(), digest), body.data_len());
+        self.update_meta_digest(path, (body.digest(), digest), body.data_len());
         let old = self.tree.view.newest_body(id).content();
         let body = OwnedBody::new(&Content { acl, digest, meta: packed.as_bytes(), ..old });
         self.store.replace(&mut self.tree.view, id, body);
@@ -263,7 +263,7 @@ impl Newest {
 
     /// Updates the digest of the tree for a znode whose own digest changes because of new metadata.
     #[inline(always)]
-    fn sum_up_meta(&mut self, path: &str, (before, after): (u32, u32), data_len: usize) {
+    fn update_meta_digest(&mut self, path: &str, (before, after): (u32, u32), data_len: usize) {
         self.tree.digest = self.tree.digest.wrapping_sub(before.into()).wrapping_add(after.into());
         if !self.tree.charsets.is_empty() {
             self.tree.charsets.change(path, Some((before, data_len)), Some((after, data_len)));

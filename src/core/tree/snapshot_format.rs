@@ -561,7 +561,7 @@ impl Decoder {
 
     /// Consumes the bytes since the last seal, and then the seal. Returns its end.
     fn check_seal(&mut self, fields: &mut Fields<'_>) -> Result<u64, Stop> {
-        self.consume(fields.read_since_last_asked());
+        self.consume(fields.take_consumed());
         let recorded = fields.long()?;
         let end = fields.string()?;
         let found = i64::from(self.checksum.finish());
@@ -574,7 +574,7 @@ impl Decoder {
         if end != END {
             return Err(Stop::Bad(format!("a seal ends with {END:?}, this one with {end:?}")));
         }
-        self.consume(fields.read_since_last_asked());
+        self.consume(fields.take_consumed());
         Ok(self.offset)
     }
 
@@ -699,21 +699,21 @@ enum Stop {
 struct Fields<'a> {
     bytes: &'a [u8],
     at: usize,
-    asked: usize,
+    consumed: usize,
 }
 
 impl<'a> Fields<'a> {
     fn new(bytes: &'a [u8]) -> Fields<'a> {
-        Fields { bytes, at: 0, asked: 0 }
+        Fields { bytes, at: 0, consumed: 0 }
     }
 
     fn left(&self) -> usize {
         self.bytes.len() - self.at
     }
 
-    fn read_since_last_asked(&mut self) -> &'a [u8] {
-        let read = &self.bytes[self.asked..self.at];
-        self.asked = self.at;
+    fn take_consumed(&mut self) -> &'a [u8] {
+        let read = &self.bytes[self.consumed..self.at];
+        self.consumed = self.at;
         read
     }
 

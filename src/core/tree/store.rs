@@ -542,7 +542,7 @@ const SEARCHED_MAX: usize = 4;
 
 #[cfg(test)]
 thread_local! {
-    /// Number of bodies that [`Store::take_out`] has passed on this thread.
+    /// Number of bodies that [`Store::unlink_bodies`] has passed on this thread.
     static PASSED_BODIES: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
@@ -579,11 +579,11 @@ impl Store {
     /// Prepares for a transaction: frees some of what was replaced. Ids of deleted znodes are not valid afterwards.
     pub(super) fn begin(&mut self, view: &mut View) {
         assert!(!self.undo.is_open, "the undo log needs what this would free");
-        self.own(view);
+        self.begin_version_if_pinned(view);
         self.transactions = self.transactions.wrapping_add(1);
         let is_due = self.transactions.is_multiple_of(RECLAIM_INTERVAL);
         if is_due || self.ended > 0 {
-            self.look_at_pins();
+            self.release_unused_pins();
         }
         let is_large = |(_, shown): &(u64, Queue)| shown.is_large();
         let is_much = self.replaced == 0 || self.unused.len() > UNUSED_USUAL || self.unused.iter().any(is_large);
@@ -596,7 +596,7 @@ impl Store {
             self.free_deferred(view);
         }
         if is_due && (self.grace.is_some() || !self.passed.is_empty()) {
-            self.look_at_grace(view);
+            self.advance_grace_period(view);
         }
     }
 
@@ -626,21 +626,21 @@ impl Store {
         if self.pins.is_empty() && self.unused.is_empty() && !has_garbage {
             return;
         }
-        self.own(view);
-        self.look_at_pins();
+        self.begin_version_if_pinned(view);
+        self.release_unused_pins();
         for _ in 0..FREED_AT_REST {
             if !self.free_one(view) {
                 break;
             }
         }
-        self.take_out_buried(view);
+        self.unlink_buried(view);
         if self.grace.is_some() || !self.passed.is_empty() {
-            self.look_at_grace(view);
+            self.advance_grace_period(view);
         }
     }
 
     /// Finds versions that nobody uses any more.
-    fn look_at_pins(&mut self) {
+    fn release_unused_pins(&mut self) {
         // Most are given up in their order, and then their bodies need not be taken out of their cells.
         while let Some(ended) = self.pins.pop_front_if(|ended| ended.pin.is_unique()) {
             self.unused.push((ended.version, ended.shown));
@@ -673,31 +673,31 @@ impl Store {
         match what {
             // The usual case. No reader gets past the newer body.
             Replaced::Body(body, ..) if self.oldest() > version => drop(body),
-            what => self.free_with_care(view, version, what),
+            what => self.free_if_unseen(view, version, what),
         }
         true
     }
 
     /// Like [`Store::free_one`], for a deleted znode, or while a version before `version` is pinned.
-    fn free_with_care(&mut self, view: &View, version: u64, what: Replaced) {
+    fn free_if_unseen(&mut self, view: &View, version: u64, what: Replaced) {
         let older = self.pins.partition_point(|ended| ended.version < version).checked_sub(1);
         match (what, older.map(|at| &mut self.pins[at])) {
             (Replaced::Body(body, id, lines), Some(older)) if body.body().version() <= older.version => {
                 older.shown.push(Replaced::Body(body, id, lines), &mut self.spare);
             }
             (Replaced::Body(body, id, _), _) => {
-                if self.take_out(view, id, [body.body()].into_iter(), SEARCHED_MAX) < SEARCHED_MAX {
-                    self.pass(view, Garbage::Body(body));
-                    self.leave(view, id);
+                if self.unlink_bodies(view, id, [body.body()].into_iter(), SEARCHED_MAX) < SEARCHED_MAX {
+                    self.retire(view, Garbage::Body(body));
+                    self.remove_deleted(view, id);
                 } else {
                     self.buried.push((id, body));
                     if self.buried.len() > self.buried_max {
-                        self.take_out_buried(view);
+                        self.unlink_buried(view);
                     }
                 }
             }
             (Replaced::Znode(id), _) => {
-                if !self.leave(view, id)
+                if !self.remove_deleted(view, id)
                     && let Some(at) = older
                 {
                     self.pins[at].shown.push(Replaced::Znode(id), &mut self.spare);
@@ -709,7 +709,13 @@ impl Store {
     /// Takes bodies that no version shows out of their cell, if they are still there. The newest must come first.
     /// Returns how many others it has passed, and gives up when these are `passed_max`.
     #[inline(always)]
-    fn take_out<'a>(&self, view: &View, id: Id, bodies: impl Iterator<Item = Body<'a>>, passed_max: usize) -> usize {
+    fn unlink_bodies<'a>(
+        &self,
+        view: &View,
+        id: Id,
+        bodies: impl Iterator<Item = Body<'a>>,
+        passed_max: usize,
+    ) -> usize {
         let oldest = self.oldest();
         let mut next = load(&view.cell(id).body);
         let mut passed = 0;
@@ -733,17 +739,17 @@ impl Store {
     }
 
     #[cold]
-    fn take_out_buried(&mut self, view: &View) {
+    fn unlink_buried(&mut self, view: &View) {
         let mut buried = std::mem::take(&mut self.buried);
         buried.sort_unstable_by_key(|(id, body)| (*id, Reverse(body.body().version())));
         let of_cells = buried.chunk_by(|(one, _), (next, _)| one == next);
-        let take_out = |of_cell: &[(Id, OwnedBody)]| {
-            self.take_out(view, of_cell[0].0, of_cell.iter().map(|(_, body)| body.body()), usize::MAX)
+        let unlink_bodies = |of_cell: &[(Id, OwnedBody)]| {
+            self.unlink_bodies(view, of_cell[0].0, of_cell.iter().map(|(_, body)| body.body()), usize::MAX)
         };
-        self.buried_max = of_cells.map(take_out).sum();
+        self.buried_max = of_cells.map(unlink_bodies).sum();
         for (id, body) in buried {
-            self.pass(view, Garbage::Body(body));
-            self.leave(view, id);
+            self.retire(view, Garbage::Body(body));
+            self.remove_deleted(view, id);
         }
     }
 
@@ -760,7 +766,7 @@ impl Store {
     }
 
     /// Frees something as soon as no reader can pass it.
-    fn pass(&mut self, view: &View, what: Garbage) {
+    fn retire(&mut self, view: &View, what: Garbage) {
         if self.pins.is_empty() { self.free(view, what) } else { self.passed.push(what) }
     }
 
@@ -781,7 +787,7 @@ impl Store {
 
     /// Begins or ends a grace period.
     #[cold]
-    fn look_at_grace(&mut self, view: &View) {
+    fn advance_grace_period(&mut self, view: &View) {
         if self.grace.as_ref().is_some_and(|(is_over, _)| is_over.load(Acquire)) {
             let (_, passed) = self.grace.take().expect("looked at just now");
             for what in passed {
@@ -800,16 +806,16 @@ impl Store {
 
     /// Begins another version if somebody has pinned the newest one.
     #[inline]
-    fn own(&mut self, view: &mut View) {
+    fn begin_version_if_pinned(&mut self, view: &mut View) {
         assert!(view.is_owners, "the view of a reader");
-        self.assert_is_mine(view);
+        self.assert_owns(view);
         if !view.pin.is_unique() {
             self.end_version(view);
         }
     }
 
     #[inline]
-    fn assert_is_mine(&self, view: &View) {
+    fn assert_owns(&self, view: &View) {
         assert!(Arc::ptr_eq(&self.left, &view.pin._left), "the view of another store");
     }
 
@@ -836,14 +842,14 @@ impl Store {
 
     /// Like [`Store::add`], but no lookup finds the znode until it is in the index.
     pub(super) fn add_unindexed(&mut self, view: &mut View, parent: Option<Id>, body: OwnedBody) -> Id {
-        self.own(view);
+        self.begin_version_if_pinned(view);
         let id = self.take_cell(view);
         let cell = view.cell(id);
         cell.parent.store(parent.unwrap_or(NONE), Relaxed);
         cell.first_child.store(NONE, Relaxed);
         cell.next.store(NONE, Relaxed);
         cell.previous.store(id, Relaxed);
-        cell.body.store(body.date(view.pin.version, null_mut()), Release);
+        cell.body.store(body.into_version(view.pin.version, null_mut()), Release);
         if let Some(parent) = parent {
             let above = view.cell(parent);
             match above.first_child.load(Relaxed) {
@@ -882,7 +888,7 @@ impl Store {
 
     /// Takes a znode out of the index and the list of its siblings, if it is deleted and no pinned version shows it.
     /// Returns `false` if this must wait.
-    fn leave(&mut self, view: &View, id: Id) -> bool {
+    fn remove_deleted(&mut self, view: &View, id: Id) -> bool {
         let mut next = id;
         loop {
             let cell = view.cell(next);
@@ -898,11 +904,11 @@ impl Store {
             view.index.remove(body.hash_of_deleted(), next);
             let parent = self.unlink(view, next);
             if !planted::is(Bug::StaleIndexReachesFreedBody) {
-                // SAFETY: this is the owner, and `pass` waits for the readers.
+                // SAFETY: this is the owner, and `retire` waits for the readers.
                 let last = unsafe { cell.take_body() }.expect("loaded just now");
-                self.pass(view, Garbage::Body(last));
+                self.retire(view, Garbage::Body(last));
             }
-            self.pass(view, Garbage::Cell(next));
+            self.retire(view, Garbage::Cell(next));
             // The parent may have waited for its last child.
             next = parent;
         }
@@ -931,11 +937,11 @@ impl Store {
 
     /// Puts another body into a cell.
     pub(super) fn replace(&mut self, view: &mut View, id: Id, body: OwnedBody) {
-        self.own(view);
+        self.begin_version_if_pinned(view);
         self.replace_unpinned(view, id, body);
     }
 
-    /// Like [`Store::replace`], after [`Store::own`].
+    /// Like [`Store::replace`], after [`Store::begin_version_if_pinned`].
     #[inline(always)]
     fn replace_unpinned(&mut self, view: &mut View, id: Id, body: OwnedBody) {
         let cell = view.cell(id);
@@ -945,13 +951,13 @@ impl Store {
         let head = last.head();
         let lines = lines_of(last) as u8;
         let older = if is_unseen { last.older().load(Relaxed) } else { head };
-        cell.body.store(body.date(view.pin.version, older), Release);
+        cell.body.store(body.into_version(view.pin.version, older), Release);
         // SAFETY: the cell has another body now. Below, this one waits for those who may still read it.
         let last = unsafe { OwnedBody::from_tree(NonNull::new_unchecked(head)) };
         self.replaced += 1;
         match self.pins.back_mut() {
             Some(newest) if !is_unseen => newest.shown.push(Replaced::Body(last, id, lines), &mut self.spare),
-            _ => self.pass(view, Garbage::Body(last)),
+            _ => self.retire(view, Garbage::Body(last)),
         }
     }
 
@@ -966,7 +972,7 @@ impl Store {
         children: u32,
         data: Option<&[u8]>,
     ) {
-        self.own(view);
+        self.begin_version_if_pinned(view);
         let body = view.cell(id).newest();
         if !self.is_unseen(body) || !body.fits(meta, children, data) {
             let old = body.content();
@@ -990,12 +996,12 @@ impl Store {
         self.count_in_ancestors(view, id, -1);
         let deleted = OwnedBody::deleted(view.newest_body(id).name(), hash);
         self.replace(view, id, deleted);
-        if self.undo.is_open { self.undo.deleted.push(id) } else { self.leave_soon(view, id) }
+        if self.undo.is_open { self.undo.deleted.push(id) } else { self.remove_when_unseen(view, id) }
     }
 
-    /// Like [`Store::leave`], now or when no version shows the znode any more.
-    fn leave_soon(&mut self, view: &View, id: Id) {
-        if !self.leave(view, id)
+    /// Like [`Store::remove_deleted`], now or when no version shows the znode any more.
+    fn remove_when_unseen(&mut self, view: &View, id: Id) {
+        if !self.remove_deleted(view, id)
             && let Some(newest) = self.pins.back_mut()
         {
             self.replaced += 1;

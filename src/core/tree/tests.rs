@@ -25,7 +25,7 @@ enum Step {
     /// Whether the multi fails behind these parts.
     Multi(Vec<Step>, bool),
     /// Writes that are undone, also if the session with the ephemerals ends.
-    LookAhead(Vec<Step>, bool),
+    Speculate(Vec<Step>, bool),
     /// Keeps the newest version.
     Pin,
     /// Lets go of a kept version.
@@ -63,7 +63,7 @@ fn a_step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Close),
         4 => (prop::collection::vec(a_write(), 1..24), any::<bool>()).prop_map(|(parts, fails)| Step::Multi(parts, fails)),
         1 => (prop::collection::vec(a_write(), 1..20), any::<bool>())
-            .prop_map(|(writes, closes)| Step::LookAhead(writes, closes)),
+            .prop_map(|(writes, closes)| Step::Speculate(writes, closes)),
         3 => Just(Step::Pin),
         2 => (0usize..8).prop_map(Step::Unpin),
         1 => Just(Step::Rest),
@@ -179,14 +179,14 @@ fn state(data_tree: &DataTree) -> String {
 
 /// Another thread checks each version that the steps give up, while the next steps run.
 fn run(steps: Vec<Step>) {
-    let (given_up, to_check) = mpsc::sync_channel::<(Tree, Model)>(2);
+    let (unpinned, to_check) = mpsc::sync_channel::<(Tree, Model)>(2);
     let (data_tree, pinned) = std::thread::scope(|scope| {
         scope.spawn(|| {
             for (tree, model) in to_check {
                 check(&tree, &model);
             }
         });
-        write(steps, given_up)
+        write(steps, unpinned)
     });
     // Old versions outlive the writer, on any thread.
     drop(data_tree);
@@ -203,13 +203,13 @@ fn run(steps: Vec<Step>) {
 }
 
 /// Also returns the versions that are still pinned.
-fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTree, Vec<(Tree, Model)>) {
+fn write(steps: Vec<Step>, unpinned: mpsc::SyncSender<(Tree, Model)>) -> (DataTree, Vec<(Tree, Model)>) {
     let (mut data_tree, mut model) = new_tree();
     let mut pinned: Vec<(Tree, Model)> = Vec::new();
     for step in steps {
         match step {
             Step::Pin => pinned.push((data_tree.tree().clone(), model.clone())),
-            Step::Unpin(at) if at < pinned.len() => given_up.send(pinned.swap_remove(at)).unwrap(),
+            Step::Unpin(at) if at < pinned.len() => unpinned.send(pinned.swap_remove(at)).unwrap(),
             Step::Unpin(_) => {}
             Step::Rest => data_tree.rest(),
             Step::Close => {
@@ -220,7 +220,7 @@ fn write(steps: Vec<Step>, given_up: mpsc::SyncSender<(Tree, Model)>) -> (DataTr
                 }
             }
             Step::Multi(parts, fails) => write_multi(&mut data_tree, &mut model, parts, fails),
-            Step::LookAhead(writes, closes) => {
+            Step::Speculate(writes, closes) => {
                 let before = state(&data_tree);
                 data_tree.speculate(|data_tree| {
                     for write in writes {

@@ -189,7 +189,7 @@ impl Watches {
     }
 
     /// Removes all watches of a closed connection. Many watches are removed in batches: false means that the slot must
-    /// not be reused before [`Watches::tidy_up`] returns it.
+    /// not be reused before [`Watches::remove_pending`] returns it.
     pub fn remove_all(&mut self, slot: Slot) -> bool {
         self.data.remove_all(slot);
         self.child.remove_all(slot);
@@ -197,15 +197,15 @@ impl Watches {
     }
 
     /// Whether removals are pending.
-    pub fn is_untidy(&self) -> bool {
-        self.data.is_untidy() || self.child.is_untidy()
+    pub fn has_pending_removals(&self) -> bool {
+        self.data.has_pending_removals() || self.child.has_pending_removals()
     }
 
     /// Continues pending removals, up to `max` watches. Returns slots that may be reused.
-    pub fn tidy_up(&mut self, max: usize) -> Vec<Slot> {
+    pub fn remove_pending(&mut self, max: usize) -> Vec<Slot> {
         let mut done = Vec::new();
         for table in [&mut self.data, &mut self.child] {
-            table.tidy_up(max, &mut done);
+            table.remove_pending(max, &mut done);
         }
         done.retain(|slot| !self.is_leaving(*slot));
         // Both tables may have finished the same connection.
@@ -435,7 +435,7 @@ impl Table {
     fn release(&mut self, id: EntryId) {
         if self.entries[id].watchers.is_empty() {
             self.unlist(id);
-            self.put_back(id);
+            self.free_entry(id);
         }
     }
 
@@ -446,24 +446,24 @@ impl Table {
     }
 
     /// Frees an entry that is not in the index.
-    fn put_back(&mut self, id: EntryId) {
+    fn free_entry(&mut self, id: EntryId) {
         self.text_bytes -= self.entries.remove(id).path.len();
     }
 
     /// Frees unused memory once there are no watches.
     fn shrink_if_empty(&mut self) {
-        if self.total == 0 && !self.is_untidy() && !self.entries.is_unused() {
+        if self.total == 0 && !self.has_pending_removals() && !self.entries.is_unused() {
             self.index = Numbers::default();
             self.entries = Chunks::default();
         }
     }
 
-    fn is_untidy(&self) -> bool {
+    fn has_pending_removals(&self) -> bool {
         !self.spent.is_empty() || !self.leaving.is_empty()
     }
 
     /// Continues pending removals. `done` gets connections that are completely removed.
-    fn tidy_up(&mut self, max: usize, done: &mut Vec<Slot>) {
+    fn remove_pending(&mut self, max: usize, done: &mut Vec<Slot>) {
         let mut left = max;
         self.removed_at_once = 0;
         while left > 0
@@ -480,7 +480,7 @@ impl Table {
             }
             if is_complete {
                 self.spent.pop_front();
-                self.put_back(id);
+                self.free_entry(id);
             }
         }
         while left > 0
@@ -495,14 +495,14 @@ impl Table {
                 done.push(slot);
             }
             for id in some {
-                self.take_out(id, slot);
+                self.remove_watcher(id, slot);
             }
         }
         self.shrink_if_empty();
     }
 
     /// Removes a closed connection from an entry. It no longer counts already.
-    fn take_out(&mut self, id: EntryId, slot: Slot) {
+    fn remove_watcher(&mut self, id: EntryId, slot: Slot) {
         let modes = self.entries.get(id).map_or(0, |entry| entry.watchers.modes(slot));
         if modes == 0 {
             // The entry has triggered meanwhile.
@@ -557,7 +557,7 @@ impl Table {
         self.removed_at_once += ids.len();
         self.total -= ids.len() - ids.iter().filter(spent).count();
         for id in ids {
-            self.take_out(id, slot);
+            self.remove_watcher(id, slot);
         }
         self.shrink_if_empty();
     }
@@ -583,7 +583,7 @@ impl Table {
     fn fire(&mut self, path: &str, ancestors: bool, recipients: &mut Recipients) {
         if let Some(id) = self.find(path) {
             recipients.add(&self.entries[id].watchers, false);
-            self.use_up(id);
+            self.remove_one_shots(id);
         }
         // The watchers of the path itself are there already.
         if ancestors
@@ -597,7 +597,7 @@ impl Table {
     }
 
     /// Removes the one-shot watches of an entry.
-    fn use_up(&mut self, id: EntryId) {
+    fn remove_one_shots(&mut self, id: EntryId) {
         if let Some(watchers) = self.change_watchers(id, |watchers| watchers.take_one_shots(recipients::listed_max())) {
             let closed = self.leaving.keys().filter(|slot| watchers.contains(**slot)).count();
             self.total -= watchers.count() - closed;
@@ -605,7 +605,7 @@ impl Table {
             self.spent.push_back(Spent { id, watchers, next: 0 });
             return;
         }
-        let gone = self.change_watchers(id, Watchers::use_up);
+        let gone = self.change_watchers(id, Watchers::remove_one_shots);
         self.total -= gone.len() - self.count_leaving(&gone);
         for slot in gone {
             self.forget(id, slot);
@@ -686,11 +686,11 @@ mod tests {
         }
 
         fn fire(&mut self, path: &str) -> Vec<Slot> {
-            let told = self.0.iter().filter(|((at, _), modes)| {
+            let notified = self.0.iter().filter(|((at, _), modes)| {
                 let above = *at == "/" || path.strip_prefix(at.as_str()).is_some_and(|rest| rest.starts_with('/'));
                 at == path || (above && **modes & RECURSIVE != 0)
             });
-            let mut slots: Vec<Slot> = told.map(|((_, slot), _)| *slot).collect();
+            let mut slots: Vec<Slot> = notified.map(|((_, slot), _)| *slot).collect();
             for (_, modes) in self.0.iter_mut().filter(|((at, _), _)| at == path) {
                 *modes &= !STANDARD;
             }
@@ -743,7 +743,7 @@ mod tests {
                 6..=7 => {
                     let mut recipients = Recipients::default();
                     table.fire(path, true, &mut recipients);
-                    table.tidy_up(usize::MAX, &mut Vec::new());
+                    table.remove_pending(usize::MAX, &mut Vec::new());
                     undelivered.push_back((recipients.complete(), naive.fire(path)));
                     // Later changes of the watches do not change who gets an earlier event.
                     if undelivered.len() > 3
@@ -764,7 +764,7 @@ mod tests {
                 }
                 _ => {
                     table.remove_all(slot);
-                    table.tidy_up(usize::MAX, &mut Vec::new());
+                    table.remove_pending(usize::MAX, &mut Vec::new());
                     naive.0.retain(|(_, of), _| *of != slot);
                 }
             }
@@ -790,8 +790,8 @@ mod tests {
         assert_eq!(w.count(), 9);
         let mut done = Vec::new();
         let mut steps = 0;
-        while w.is_untidy() {
-            done.extend(w.tidy_up(100));
+        while w.has_pending_removals() {
+            done.extend(w.remove_pending(100));
             steps += 1;
         }
         assert_eq!(done, [1]);
@@ -803,17 +803,17 @@ mod tests {
             w.watch_data("/b", slot as Slot);
         }
         assert_eq!(events(&mut w, ChangeKind::Data, "/b").len(), MANY);
-        assert_eq!((w.count(), w.is_untidy()), (8, true));
+        assert_eq!((w.count(), w.has_pending_removals()), (8, true));
         for slot in 0..5 {
             w.watch_data("/b", slot);
         }
         assert!(w.remove_all(3) && w.remove_all(7));
-        while w.is_untidy() {
-            w.tidy_up(100);
+        while w.has_pending_removals() {
+            w.remove_pending(100);
         }
         assert_eq!(w.count(), 8 + 4);
-        let told: Vec<Slot> = events(&mut w, ChangeKind::Data, "/b").iter().map(|(slot, ..)| *slot).collect();
-        assert_eq!(told, [0, 1, 2, 4]);
+        let notified: Vec<Slot> = events(&mut w, ChangeKind::Data, "/b").iter().map(|(slot, ..)| *slot).collect();
+        assert_eq!(notified, [0, 1, 2, 4]);
         assert!(w.remove_all(2));
         assert!(w.is_empty() && w.data.entries.is_unused() && w.data.by_slot.is_empty());
     }
@@ -834,9 +834,9 @@ mod tests {
         assert_eq!(w.largest(WatchUnit::Count), Some((1, 3 * AT_ONCE_MAX)));
         assert_eq!(w.largest(WatchUnit::Bytes), Some((2, of_second)));
         assert!(!w.remove_all(2));
-        while w.is_untidy() {
+        while w.has_pending_removals() {
             assert!(w.size(WatchUnit::Bytes) <= of_first);
-            w.tidy_up(100);
+            w.remove_pending(100);
         }
         assert_eq!(w.size(WatchUnit::Bytes), of_first);
     }
@@ -853,7 +853,7 @@ mod tests {
         let deferred: Vec<Slot> = slots.filter(|slot| !w.remove_all(*slot)).collect();
         assert_eq!((deferred.len(), w.count()), (AT_ONCE_MAX / 4 * 3, 0));
         events(&mut w, ChangeKind::Data, "/a");
-        assert_eq!(w.tidy_up(usize::MAX), deferred);
+        assert_eq!(w.remove_pending(usize::MAX), deferred);
         assert!(w.is_empty() && w.data.entries.is_unused());
     }
 
@@ -865,8 +865,8 @@ mod tests {
             w.watch_persistently(&format!("/a{i}"), 1, false);
         }
         assert!(!w.remove_all(1));
-        assert_eq!(w.tidy_up(2 * AT_ONCE_MAX), [1]);
-        assert!(!w.is_untidy());
+        assert_eq!(w.remove_pending(2 * AT_ONCE_MAX), [1]);
+        assert!(!w.has_pending_removals());
     }
 
     #[test]

@@ -19,8 +19,8 @@ impl World {
         let mut requests = Vec::new();
         for _ in 0..ms / 100 {
             self.pass(100);
-            for ask in self.cnxns.take_ordering_requests().collect::<Vec<_>>() {
-                let OrderingRequest::Lease(request) = ask else { continue };
+            for sent in self.cnxns.take_ordering_requests().collect::<Vec<_>>() {
+                let OrderingRequest::Lease(request) = sent else { continue };
                 requests.push(request);
                 if let Some(grantor) = grantor {
                     self.grant(request, grantor);
@@ -149,8 +149,8 @@ fn unconfirmed_touches_are_sent_again_after_a_failover() {
     world.cnxns.hold(world.now);
     assert_eq!(world.run(1_000, None), []);
     world.cnxns.serve("follower", world.cnxns.tree().clone(), Epoch(2));
-    let asks: Vec<OrderingRequest> = world.cnxns.take_ordering_requests().collect();
-    assert!(matches!(&asks[..], [OrderingRequest::Touch(touches)] if touches[0].1 == heard), "{asks:?}");
+    let requests: Vec<OrderingRequest> = world.cnxns.take_ordering_requests().collect();
+    assert!(matches!(&requests[..], [OrderingRequest::Touch(touches)] if touches[0].1 == heard), "{requests:?}");
     world.grant(lost, Grantor::Quorum);
     assert_eq!(world.run(100, Some(Grantor::Quorum)).len(), 1, "the old request does not count");
     world.run(LEASE_MS - 1_300, None);

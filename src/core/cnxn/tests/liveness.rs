@@ -7,7 +7,7 @@ impl World {
     fn touches_after(&mut self, ms: u64) -> bool {
         self.run(ms - 100, None);
         self.pass(100);
-        self.cnxns.take_ordering_requests().any(|ask| matches!(ask, OrderingRequest::Touch(_)))
+        self.cnxns.take_ordering_requests().any(|request| matches!(request, OrderingRequest::Touch(_)))
     }
 }
 

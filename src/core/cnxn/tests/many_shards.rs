@@ -121,8 +121,8 @@ impl World {
                 self.cnxns.ready.push(slot);
             }
         }
-        for ask in self.cnxns.take_ordering_requests() {
-            self.pipeline.handle(self.now, WallMs(1), ask);
+        for request in self.cnxns.take_ordering_requests() {
+            self.pipeline.handle(self.now, WallMs(1), request);
         }
     }
 }

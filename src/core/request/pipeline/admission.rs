@@ -21,9 +21,9 @@ const WAITING_MAX: usize = 1 << 18;
 /// The requests that wait for a later turn.
 #[derive(Default)]
 pub(super) struct DeferredRequests {
-    asks: VecDeque<OrderingRequest>,
+    requests: VecDeque<OrderingRequest>,
     /// So many at the front have had their znodes prefetched.
-    expected: usize,
+    prefetched: usize,
     /// Whether the first one waits for the counts of a quota. Any transaction would start the count again.
     pub(super) is_counting: bool,
 }
@@ -31,32 +31,32 @@ pub(super) struct DeferredRequests {
 impl Pipeline {
     /// Whether a request may be ordered now. Otherwise it must go to [`Pipeline::defer`].
     #[inline]
-    pub fn admits(&mut self, ask: &mut OrderingRequest) -> bool {
-        let has_turn = self.deferred.asks.is_empty() && !self.work.is_spent();
-        match ask {
+    pub fn admits(&mut self, request: &mut OrderingRequest) -> bool {
+        let has_turn = self.deferred.requests.is_empty() && !self.work.is_spent();
+        match request {
             OrderingRequest::Writes(writes) => has_turn && !writes.creates_in_quotas(),
-            ask => has_turn || ask.cnxn().is_none(),
+            request => has_turn || request.cnxn().is_none(),
         }
     }
 
     /// Keeps a request for a later turn. Returns the oldest one if too many wait, which must then be ordered now.
-    pub fn defer(&mut self, ask: OrderingRequest) -> Option<OrderingRequest> {
-        self.deferred.asks.push_back(ask);
-        if self.deferred.asks.len() <= WAITING_MAX {
+    pub fn defer(&mut self, request: OrderingRequest) -> Option<OrderingRequest> {
+        self.deferred.requests.push_back(request);
+        if self.deferred.requests.len() <= WAITING_MAX {
             return None;
         }
         self.deferred.is_counting = false;
-        self.deferred.asks.pop_front()
+        self.deferred.requests.pop_front()
     }
 
     /// Puts requests that were admitted before, and could not be ordered, in front of all others.
-    pub fn requeue(&mut self, mut asks: VecDeque<OrderingRequest>) {
-        asks.append(&mut self.deferred.asks);
-        self.deferred = DeferredRequests { asks, ..DeferredRequests::default() };
+    pub fn requeue(&mut self, mut requests: VecDeque<OrderingRequest>) {
+        requests.append(&mut self.deferred.requests);
+        self.deferred = DeferredRequests { requests, ..DeferredRequests::default() };
     }
 
     pub fn has_deferred(&self) -> bool {
-        !self.deferred.asks.is_empty()
+        !self.deferred.requests.is_empty()
     }
 
     /// Whether the next transaction waits for the counts of a new quota.
@@ -69,18 +69,18 @@ impl Pipeline {
         if self.work.is_spent() || !self.count_for_first() {
             return None;
         }
-        if self.deferred.expected == 0 {
-            self.prefetch(self.deferred.asks.iter().take(PREFETCH_BATCH));
-            self.deferred.expected = self.deferred.asks.len().min(PREFETCH_BATCH);
+        if self.deferred.prefetched == 0 {
+            self.prefetch(self.deferred.requests.iter().take(PREFETCH_BATCH));
+            self.deferred.prefetched = self.deferred.requests.len().min(PREFETCH_BATCH);
         }
-        let ask = self.deferred.asks.pop_front()?;
-        self.deferred.expected -= 1;
-        Some(ask)
+        let request = self.deferred.requests.pop_front()?;
+        self.deferred.prefetched -= 1;
+        Some(request)
     }
 
     /// Removes all waiting requests, because the role ends.
     pub fn take_deferred(&mut self) -> VecDeque<OrderingRequest> {
-        std::mem::take(&mut self.deferred).asks
+        std::mem::take(&mut self.deferred).requests
     }
 
     /// Gives the next turn its budget.
@@ -96,17 +96,17 @@ impl Pipeline {
 
     /// Counts some of the quotas that the first waiting request creates. Returns whether all are counted.
     fn count_for_first(&mut self) -> bool {
-        let asks = &mut self.deferred.asks;
-        let Some(OrderingRequest::Writes(writes)) = asks.front_mut() else { return true };
+        let requests = &mut self.deferred.requests;
+        let Some(OrderingRequest::Writes(writes)) = requests.front_mut() else { return true };
         if !writes.creates_in_quotas() {
             return true;
         }
         if writes.count() > 1 {
             // The counts must include the earlier ones of these writes.
             let each_alone: Vec<OrderingRequest> = writes.split().map(OrderingRequest::Writes).collect();
-            asks.pop_front();
+            requests.pop_front();
             for alone in each_alone.into_iter().rev() {
-                asks.push_front(alone);
+                requests.push_front(alone);
             }
             return self.count_for_first();
         }

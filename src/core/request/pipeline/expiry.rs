@@ -70,7 +70,7 @@ impl Pipeline {
     pub fn tick(&mut self, now: Instant, wall: WallMs, room: Option<u64>) -> usize {
         self.head.rest();
         if let Some(local) = &mut self.local {
-            self.answers.extend(local.expire(now).into_iter().map(OrderingReply::Ended));
+            self.replies.extend(local.expire(now).into_iter().map(OrderingReply::Ended));
         }
         self.sessions.advance_to(now);
         let ended = self.expire_batch(now, wall, room);
@@ -102,7 +102,7 @@ impl Pipeline {
             let units = self.head.close_session_work(session);
             if room.is_some_and(|room| self.bytes_with_end_of(session) as u64 > room) {
                 self.work.spend(units);
-                self.sessions.put_off(session, now);
+                self.sessions.postpone(session, now);
                 continue;
             }
             tracing::info!("Expiring session {session}, timeout of {timeout_ms}ms exceeded");

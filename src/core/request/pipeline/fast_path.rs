@@ -54,7 +54,7 @@ impl Pipeline {
 
         let id = znode.id();
         let header = self.next_header(session, sent.xid, wall);
-        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
+        let requester = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let stat = self.head.apply_set_data(&header, (id, hash), new, version, &mut self.results.changes);
         self.add_proposal(header.zxid, |out, digest| {
@@ -63,7 +63,7 @@ impl Pipeline {
             out.put_int(version);
             LoggedTxn::encode_digest(out, digest);
         });
-        self.results.push_success(header.zxid, wall, asker, |out| stat.encode(out));
+        self.results.push_success(header.zxid, wall, requester, |out| stat.encode(out));
         Some(())
     }
 
@@ -91,7 +91,7 @@ impl Pipeline {
 
         let cversion = parent.children_meta().cversion.wrapping_add(1);
         let header = self.next_header(session, sent.xid, wall);
-        let asker = Requester::new(cnxn, sent.xid, capture, self.head.tree());
+        let requester = Requester::new(cnxn, sent.xid, capture, self.head.tree());
         let new = NewData { path, data, partial: Some(digest) };
         let owner = if is_ephemeral { Owner(session.0) } else { Owner::NONE };
         let stat = self.head.apply_create(&header, vacancy, new, owner, cversion, &mut self.results.changes);
@@ -103,7 +103,7 @@ impl Pipeline {
             out.put_int(cversion);
             LoggedTxn::encode_digest(out, digest);
         });
-        self.results.push_success(header.zxid, wall, asker, |out| {
+        self.results.push_success(header.zxid, wall, requester, |out| {
             out.put_buffer(Some(path.as_bytes()));
             if with_stat {
                 stat.encode(out);

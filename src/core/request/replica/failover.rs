@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{ClientsState, Forward, Replica, Revalidating, Syncing, Waiting, create_session, is_harmless};
+use super::{ClientsState, Forward, Replica, Revalidating, Syncing, Waiting, create_session, is_safe_to_forward};
 use crate::planted::{self, Bug};
 use crate::proto::keeper::Dialect;
 use crate::proto::op::{OpCode, WriteOp};
@@ -64,7 +64,7 @@ pub struct PromotedState {
     pub data_tree: DataTree,
     /// What its clients have missed.
     pub missed: Option<CommitBatch>,
-    pub answers: Vec<OrderingReply>,
+    pub replies: Vec<OrderingReply>,
     /// The requests of its clients, in order.
     pub requests: Vec<OrderingRequest>,
     /// The local sessions of its clients, if there are any.
@@ -75,10 +75,10 @@ pub struct PromotedState {
     pub timeouts_ms: BTreeMap<SessionId, i32>,
 }
 
-/// A request without an answer.
+/// A request without a reply.
 struct OutstandingRequest {
     /// Its place in the order of all requests.
-    place: u64,
+    sequence: u64,
     cnxn: CnxnId,
     capture: bool,
     /// Whether a learner answers it by itself.
@@ -89,7 +89,7 @@ struct OutstandingRequest {
 impl Replica {
     /// Whether clients wait for a leader.
     pub fn holds_clients(&self) -> bool {
-        matches!(self.audience, ClientsState::Held(_))
+        matches!(self.clients, ClientsState::Held(_))
     }
 
     /// The state of a server that has led, with its clients. The `unconfirmed` answers lack their leadership check.
@@ -98,11 +98,11 @@ impl Replica {
         unconfirmed: impl Iterator<Item = OrderingReply>,
         digests: bool,
     ) -> Replica {
-        let DemotedState { data_tree, shown, results, own_writes, owners, attaching, local, next_session, answers } =
+        let DemotedState { data_tree, shown, results, own_writes, owners, attaching, local, next_session, replies } =
             demoted;
         let held = FailoverState { led_until: data_tree.tree().zxid(), ..FailoverState::after(shown) };
-        let mut replica = Replica { local, answers, results, ..Replica::new(data_tree, digests) };
-        replica.audience = ClientsState::Held(held);
+        let mut replica = Replica { local, replies, results, ..Replica::new(data_tree, digests) };
+        replica.clients = ClientsState::Held(held);
         replica.next_session = next_session.0;
         let session_of: BTreeMap<CnxnId, (SessionId, i32)> =
             owners.into_iter().map(|(session, cnxn, timeout_ms)| (cnxn, (session, timeout_ms))).collect();
@@ -118,19 +118,19 @@ impl Replica {
         for cnxn in attaching {
             match session_of.get(&cnxn) {
                 Some((session, timeout_ms)) => replica.attach_again(cnxn, *session, *timeout_ms),
-                None => replica.answers.push(OrderingReply::Undecided(cnxn)),
+                None => replica.replies.push(OrderingReply::Undecided(cnxn)),
             }
         }
-        for answer in unconfirmed {
-            let cnxn = answer.to();
+        for reply in unconfirmed {
+            let cnxn = reply.to();
             match session_of.get(&cnxn) {
                 // Leaders need no more of it.
-                Some((session, _)) if matches!(answer, OrderingReply::Synced(_)) => {
+                Some((session, _)) if matches!(reply, OrderingReply::Synced(_)) => {
                     let op = OpCode::Sync as i32;
                     let body = Default::default();
                     replica.sync(cnxn, ForwardedRequest { session: *session, cxid: 0, op, body });
                 }
-                _ => replica.answers.push(OrderingReply::Undecided(cnxn)),
+                _ => replica.replies.push(OrderingReply::Undecided(cnxn)),
             }
         }
         replica.limit_held();
@@ -143,39 +143,39 @@ impl Replica {
         for (zxid, WriteRequest { writer, sent, capture, .. }) in (first.0..).map(Zxid).zip(writes.iter()) {
             let &Writer { cnxn, session, ref ids, .. } = writer;
             let request = ForwardedRequest { session, cxid: sent.xid, op: sent.op, body: writes.keep(sent.body) };
-            if is_harmless(&request) {
-                let waiting = Waiting::new(self.next_place(), cnxn, request, Arc::clone(ids), capture);
+            if is_safe_to_forward(&request) {
+                let waiting = Waiting::new(self.next_sequence(), cnxn, request, Arc::clone(ids), capture);
                 self.settled(zxid, Waiting { is_forwarded: true, ..waiting });
             }
         }
     }
 
     /// Takes over a request that this server has not ordered as leader. A `sync` that it had forwarded to an earlier
-    /// leader has no body any more, so its client is let go.
-    pub fn adopt_request(&mut self, now: Instant, ask: OrderingRequest) {
-        let is_bare = matches!(&ask, OrderingRequest::Sync { forward: None, .. });
-        match ask.cnxn() {
+    /// leader has no body any more, so its client is disconnected.
+    pub fn adopt_request(&mut self, now: Instant, request: OrderingRequest) {
+        let is_bare = matches!(&request, OrderingRequest::Sync { forward: None, .. });
+        match request.cnxn() {
             Some(cnxn) if cnxn.is_learner() => {}
-            Some(cnxn) if is_bare => self.answers.push(OrderingReply::Undecided(cnxn)),
-            _ => self.handle(now, ask),
+            Some(cnxn) if is_bare => self.replies.push(OrderingReply::Undecided(cnxn)),
+            _ => self.handle(now, request),
         }
     }
 
     /// There is no leader any more, and the clients stay. They must have got all results.
     pub fn lose_leader(&mut self) {
         assert!(self.serves() && self.results.is_empty(), "clients have seen what was committed");
-        self.audience = ClientsState::Held(FailoverState::after(self.committed()));
+        self.clients = ClientsState::Held(FailoverState::after(self.committed()));
         self.data_tree.set_checkpoint(self.tree().clone(), self.data_tree.sessions().clone());
         self.forwards.clear();
         // Observers connect again, and know what they have asked.
-        self.answers_to_learners.clear();
+        self.learner_replies.clear();
         self.drop_requests(|cnxn| cnxn.is_learner());
         self.abort_acquisitions();
     }
 
     /// Ends the service: there are no clients any more.
     pub fn drop_clients(&mut self) {
-        let backlog = match &self.audience {
+        let backlog = match &self.clients {
             ClientsState::Held(held) => {
                 Some(Box::new(Backlog::of(held.shown, self.committed(), &self.results.changes)))
             }
@@ -187,7 +187,7 @@ impl Replica {
     }
 
     fn continue_backlog(&mut self, backlog: Option<Box<Backlog>>) {
-        if let ClientsState::Nobody(new) = &mut self.audience
+        if let ClientsState::Nobody(new) = &mut self.clients
             && let Some(backlog) = backlog
         {
             *new = backlog;
@@ -212,7 +212,7 @@ impl Replica {
     /// The tree has gone back from the state after `newest`.
     fn roll_back_results(&mut self, newest: Zxid) {
         let last = self.committed();
-        match &mut self.audience {
+        match &mut self.clients {
             ClientsState::Held(held) if held.shown <= last && last <= newest => {
                 let mut repeated = BTreeSet::new();
                 while let Some((at, waiting)) = held.settled.pop_if(|(at, _)| *at > last) {
@@ -242,17 +242,17 @@ impl Replica {
     /// that waited for this.
     pub fn serve(&mut self) -> Option<CommitBatch> {
         self.data_tree.clear_checkpoint();
-        let ClientsState::Held(held) = std::mem::replace(&mut self.audience, ClientsState::Clients) else {
+        let ClientsState::Held(held) = std::mem::replace(&mut self.clients, ClientsState::Clients) else {
             return None;
         };
-        self.answers.extend(held.settled.into_iter().flat_map(|(_, waiting)| waiting.then));
+        self.replies.extend(held.settled.into_iter().flat_map(|(_, waiting)| waiting.then));
         let changes: Vec<SessionChange> = self.results.session_changes().collect();
         for change in changes {
             self.session_changed(change);
         }
         // Clients that have gone on at other servers must not be surprised by old requests.
-        let gone = std::mem::take(&mut self.gone);
-        self.drop_requests(|cnxn| gone.contains(cnxn));
+        let disconnected = std::mem::take(&mut self.disconnected);
+        self.drop_requests(|cnxn| disconnected.contains(cnxn));
         let owners = &self.owners;
         self.waiting.retain(|session, queue| {
             queue.retain(|waiting| !owners.has_other_owner(*session, waiting.cnxn));
@@ -271,10 +271,10 @@ impl Replica {
         self.take_batch()
     }
 
-    /// Sends the leader all requests without an answer, except those for which it has `proposed` a transaction already.
+    /// Sends the leader all requests without a reply, except those for which it has `proposed` a transaction already.
     /// There are such requests if this server has returned to the same leader.
-    pub fn ask_again(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
-        self.let_unknown_requests_go();
+    pub fn resend_requests(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
+        self.close_unsupported();
         let is_known = |request: &ForwardedRequest| proposed.contains(&(request.session, request.cxid));
         let is_due = |forward: &Forward| match forward {
             Forward::Request(request, _) if request.op == OpCode::Sync as i32 => true,
@@ -296,7 +296,7 @@ impl Replica {
         let sessions: BTreeSet<SessionId> = self.waiting.keys().copied().collect();
         for session in sessions {
             self.reacquire(session);
-            self.answer_own(session);
+            self.reply_locally(session);
         }
     }
 
@@ -317,31 +317,31 @@ impl Replica {
             here.clear();
         }
         let owners = elsewhere.chain(here).collect();
-        let requests = self.unanswered().into_iter().map(OutstandingRequest::into_ask).collect();
-        let answers = self.take_replies();
+        let requests = self.unanswered().into_iter().map(OutstandingRequest::into_request).collect();
+        let replies = self.take_replies();
         let local = self.local.take();
         PromotedState {
             missed,
             owners,
             requests,
-            answers,
+            replies,
             local: if held { local } else { None },
             timeouts_ms: std::mem::take(&mut self.renegotiated),
             data_tree: std::mem::take(&mut self.data_tree),
         }
     }
 
-    /// Forgets closed connections whose requests all have an answer. Without a leader, an answer may still be taken
+    /// Forgets closed connections whose requests all have a reply. Without a leader, a reply may still be taken
     /// back.
-    pub(super) fn tidy_gone(&mut self) {
-        if self.gone.is_empty() || !self.serves() {
+    pub(super) fn prune_disconnected(&mut self) {
+        if self.disconnected.is_empty() || !self.serves() {
             return;
         }
         let waiting = self.waiting.values().flatten().map(|waiting| waiting.cnxn);
-        let revalidating = self.revalidating.values().flatten().map(|asking| asking.cnxn);
+        let revalidating = self.revalidating.values().flatten().map(|entry| entry.cnxn);
         let syncing = self.syncs.iter().map(|sync| sync.cnxn);
         let unanswered: BTreeSet<CnxnId> = waiting.chain(revalidating).chain(syncing).collect();
-        self.gone.retain(|cnxn| unanswered.contains(cnxn));
+        self.disconnected.retain(|cnxn| unanswered.contains(cnxn));
     }
 
     /// Gives up the clients if they have missed too much.
@@ -351,13 +351,13 @@ impl Replica {
         }
     }
 
-    /// Closes the connections of clients that wait for the answer to a request that Apache's leader does not know.
-    fn let_unknown_requests_go(&mut self) {
+    /// Closes the connections of clients that wait for the reply to a request that Apache's leader does not know.
+    fn close_unsupported(&mut self) {
         if !self.follows_apache() {
             return;
         }
         let follows_3_4 = self.follows_3_4;
-        self.let_go(|Waiting { request, own, .. }| {
+        self.close_waiting(|Waiting { request, own, .. }| {
             let op = OpCode::from_wire(request.op).filter(|op| op.is_write());
             let op = op.map(|op| WriteOp::decode_as(Dialect::Keeper, op, &request.body));
             op.is_some_and(|op| op.is_keeper_only() || follows_3_4 && own.is_none() && op.is_newer_than_3_4())
@@ -370,12 +370,12 @@ impl Replica {
     /// received.
     pub fn close_undecided(&mut self, proposed: &BTreeSet<(SessionId, i32)>) {
         let is_known = |request: &ForwardedRequest| proposed.contains(&(request.session, request.cxid));
-        self.let_go(|waiting| waiting.is_forwarded && !is_known(&waiting.request));
+        self.close_waiting(|waiting| waiting.is_forwarded && !is_known(&waiting.request));
     }
 
-    /// Closes the connections of clients that wait for the answer to such a request.
-    fn let_go(&mut self, is_hopeless: impl Fn(&Waiting) -> bool) {
-        let waiting = self.waiting.values().flatten().filter(|waiting| is_hopeless(waiting));
+    /// Closes the connections of clients that wait for the reply to such a request.
+    fn close_waiting(&mut self, cannot_complete: impl Fn(&Waiting) -> bool) {
+        let waiting = self.waiting.values().flatten().filter(|waiting| cannot_complete(waiting));
         let cnxns = waiting.map(|waiting| waiting.cnxn).collect();
         self.close(&cnxns);
     }
@@ -388,7 +388,7 @@ impl Replica {
         for cnxn in cnxns {
             self.disown(*cnxn);
         }
-        self.answers.extend(cnxns.iter().copied().map(OrderingReply::Undecided));
+        self.replies.extend(cnxns.iter().copied().map(OrderingReply::Undecided));
     }
 
     fn drop_requests(&mut self, is_dropped: impl Fn(&CnxnId) -> bool) {
@@ -410,44 +410,44 @@ impl Replica {
             });
             !queue.is_empty()
         });
-        self.revalidating.retain(|_, asking| {
-            asking.retain(|asking| !is_dropped(&asking.cnxn));
-            !asking.is_empty()
+        self.revalidating.retain(|_, queue| {
+            queue.retain(|entry| !is_dropped(&entry.cnxn));
+            !queue.is_empty()
         });
         self.syncs.retain(|sync| !is_dropped(&sync.cnxn));
     }
 
-    /// All requests without an answer, in the order in which they came.
+    /// All requests without a reply, in the order in which they came.
     fn unanswered(&self) -> Vec<OutstandingRequest> {
-        let upgrading = self.upgrading.iter().filter_map(|(session, (place, timeout_ms))| {
+        let upgrading = self.upgrading.iter().filter_map(|(session, (sequence, timeout_ms))| {
             let forward = Forward::Request(create_session(*session, *timeout_ms), Default::default());
             let cnxn = self.owners.cnxn(*session)?;
-            Some(OutstandingRequest { place: *place, cnxn, capture: false, is_own: false, forward })
+            Some(OutstandingRequest { sequence: *sequence, cnxn, capture: false, is_own: false, forward })
         });
         let waiting = self.waiting.values().flatten().map(|waiting| {
-            let Waiting { place, cnxn, request, ids, capture, own, .. } = waiting;
+            let Waiting { sequence, cnxn, request, ids, capture, own, .. } = waiting;
             let forward = Forward::Request(request.clone(), ids.clone());
-            OutstandingRequest { place: *place, cnxn: *cnxn, capture: *capture, is_own: own.is_some(), forward }
+            OutstandingRequest { sequence: *sequence, cnxn: *cnxn, capture: *capture, is_own: own.is_some(), forward }
         });
         let revalidating =
-            self.revalidating.values().flatten().map(|Revalidating { place, cnxn, revalidation, .. }| {
+            self.revalidating.values().flatten().map(|Revalidating { sequence, cnxn, revalidation, .. }| {
                 let forward = Forward::Revalidate(*revalidation);
-                OutstandingRequest { place: *place, cnxn: *cnxn, capture: false, is_own: false, forward }
+                OutstandingRequest { sequence: *sequence, cnxn: *cnxn, capture: false, is_own: false, forward }
             });
-        let syncs = self.syncs.iter().map(|Syncing { place, cnxn, request }| {
+        let syncs = self.syncs.iter().map(|Syncing { sequence, cnxn, request }| {
             let forward = Forward::Request(request.clone(), Default::default());
-            OutstandingRequest { place: *place, cnxn: *cnxn, capture: false, is_own: false, forward }
+            OutstandingRequest { sequence: *sequence, cnxn: *cnxn, capture: false, is_own: false, forward }
         });
         let mut unanswered: Vec<OutstandingRequest> =
             upgrading.chain(waiting).chain(revalidating).chain(syncs).collect();
-        unanswered.sort_unstable_by_key(|unanswered| unanswered.place);
+        unanswered.sort_unstable_by_key(|unanswered| unanswered.sequence);
         unanswered
     }
 }
 
 impl OutstandingRequest {
     /// The same request for this server's own pipeline.
-    fn into_ask(self) -> OrderingRequest {
+    fn into_request(self) -> OrderingRequest {
         let cnxn = self.cnxn;
         match self.forward {
             Forward::Request(request, ids) => OrderingRequest::of_request(cnxn, request, ids, self.capture),

@@ -53,7 +53,7 @@ struct Owner {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum State {
-    /// The answer to REVALIDATE is outstanding.
+    /// The reply to REVALIDATE is outstanding.
     Revalidating {
         is_handshake: bool,
     },
@@ -155,7 +155,7 @@ impl Owners {
 }
 
 impl Replica {
-    /// This server has a new link to its master. Must be called before [`Replica::ask_again`].
+    /// This server has a new link to its master. Must be called before [`Replica::resend_requests`].
     ///
     /// `is_relayed`: the master is an observer master, so the leader knows the sessions here under that server's name.
     /// `is_bound`: the leader binds them to the lost link, as Apache's does. In both cases, it would refuse their
@@ -188,17 +188,17 @@ impl Replica {
 
     /// The leader has reported whether a session exists.
     pub fn revalidated(&mut self, session: SessionId, valid: bool) {
-        let Some(asking) = self.revalidating.get_mut(&session) else { return };
-        let Some(Revalidating { cnxn, revalidation, is_handshake, has_ended, .. }) = asking.pop_front() else { return };
+        let Some(queue) = self.revalidating.get_mut(&session) else { return };
+        let Some(Revalidating { cnxn, revalidation, is_handshake, has_ended, .. }) = queue.pop_front() else { return };
         let valid = valid && !has_ended;
-        if asking.is_empty() {
+        if queue.is_empty() {
             self.revalidating.remove(&session);
         }
         if valid {
             self.renegotiated.insert(session, revalidation.timeout_ms);
             self.touched.insert(session, revalidation.timeout_ms);
             let first_ms = self.data_tree.sessions().get(&session);
-            self.answers.extend(OrderingReply::first_timeout(cnxn, revalidation.timeout_ms, first_ms));
+            self.replies.extend(OrderingReply::first_timeout(cnxn, revalidation.timeout_ms, first_ms));
         }
         let is_owner = self.owners.is_owner(session, cnxn);
         if !valid && is_owner {
@@ -206,9 +206,9 @@ impl Replica {
             self.waiting.remove(&session);
         }
         if cnxn.is_learner() {
-            self.answers_to_learners.push((self.committed(), OrderingReply::Revalidated { cnxn, session, valid }));
+            self.learner_replies.push((self.committed(), OrderingReply::Revalidated { cnxn, session, valid }));
         } else if !valid {
-            self.answers.push(if is_handshake {
+            self.replies.push(if is_handshake {
                 OrderingReply::Attached { cnxn, session: None }
             } else {
                 OrderingReply::Ended(cnxn)
@@ -217,9 +217,9 @@ impl Replica {
             let xid = self.next_fence();
             self.owners.set_state(session, State::Fencing { xid, is_handshake });
             if is_handshake {
-                self.answers.push(OrderingReply::Revalidated { cnxn, session, valid });
+                self.replies.push(OrderingReply::Revalidated { cnxn, session, valid });
             }
-            self.tell_leader(Forward::Request(fence::refused_request(session, xid), Arc::default()));
+            self.send_to_leader(Forward::Request(fence::refused_request(session, xid), Arc::default()));
         }
     }
 
@@ -239,10 +239,10 @@ impl Replica {
     pub(super) fn revalidate(&mut self, cnxn: CnxnId, revalidation: Revalidation, is_handshake: bool) {
         let state = if cnxn.is_learner() { State::Confirmed } else { State::Revalidating { is_handshake } };
         self.take_session(revalidation.session, Owner { cnxn, state });
-        let place = self.next_place();
-        let revalidating = Revalidating { place, cnxn, revalidation, is_handshake, has_ended: false };
+        let sequence = self.next_sequence();
+        let revalidating = Revalidating { sequence, cnxn, revalidation, is_handshake, has_ended: false };
         self.revalidating.entry(revalidation.session).or_default().push_back(revalidating);
-        self.tell_leader(Forward::Revalidate(revalidation));
+        self.send_to_leader(Forward::Revalidate(revalidation));
     }
 
     /// The session has writes to forward: its connection acquires it again, if that is necessary.
@@ -302,7 +302,7 @@ impl Replica {
         let Some(&Owner { cnxn, state }) = self.owners.by_session.get(&session) else { return };
         if state != State::Closed && !cnxn.is_learner() {
             self.owners.close(cnxn);
-            self.answers.push(OrderingReply::Moved(cnxn));
+            self.replies.push(OrderingReply::Moved(cnxn));
         }
         self.waiting.remove(&session);
         self.renegotiated.remove(&session);
@@ -325,7 +325,7 @@ impl Replica {
     /// The session has ended.
     pub(super) fn forget_owner(&mut self, session: SessionId) {
         if let Some(Owner { cnxn, state: State::Fencing { is_handshake: true, .. } }) = self.owners.remove(session) {
-            self.answers.push(OrderingReply::Attached { cnxn, session: None });
+            self.replies.push(OrderingReply::Attached { cnxn, session: None });
         }
     }
 
@@ -337,9 +337,9 @@ impl Replica {
     /// The link to the master is lost, and with it all attempts to acquire a session. Handshakes start again.
     pub(super) fn abort_acquisitions(&mut self) {
         self.owners.by_session.retain(|_, owner| !owner.cnxn.is_learner());
-        self.revalidating.retain(|_, asking| {
-            asking.retain(|asking| asking.is_handshake);
-            !asking.is_empty()
+        self.revalidating.retain(|_, queue| {
+            queue.retain(|entry| entry.is_handshake);
+            !queue.is_empty()
         });
         let open: Vec<(CnxnId, SessionId)> = self.owners.open().collect();
         for (cnxn, session) in open {
@@ -364,7 +364,7 @@ impl Replica {
     fn take_session(&mut self, session: SessionId, owner: Owner) {
         if let Some(before) = self.owners.replace(session, owner) {
             let is_here = !owner.cnxn.is_learner();
-            self.answers.push(if is_here { OrderingReply::Close(before) } else { OrderingReply::Moved(before) });
+            self.replies.push(if is_here { OrderingReply::Close(before) } else { OrderingReply::Moved(before) });
             self.drop_unforwarded(session);
         }
     }
@@ -374,14 +374,14 @@ impl Replica {
         self.owners.set_state(session, State::Confirmed);
         self.drop_forwarded(session);
         if is_handshake {
-            self.answers.push(OrderingReply::Attached { cnxn, session: Some(session) });
+            self.replies.push(OrderingReply::Attached { cnxn, session: Some(session) });
         }
         let held_back = self.waiting.get_mut(&session).into_iter().flat_map(VecDeque::iter_mut);
         for waiting in held_back.filter(|waiting| waiting.own.is_none()) {
             waiting.is_forwarded = true;
             self.forwards.push(Forward::Request(waiting.request.clone(), Arc::clone(&waiting.ids)));
         }
-        self.answer_own(session);
+        self.reply_locally(session);
     }
 
     /// Forgets the requests that the leader has got, and those before them.

@@ -72,7 +72,7 @@ impl Store {
     /// Counts each change in its znode, and moves it to the parent.
     #[inline(always)]
     fn count_one_level(&mut self, view: &mut View, mut changes: &mut [Uncounted]) {
-        self.own(view);
+        self.begin_version_if_pinned(view);
         loop {
             let cells = &*view.cells;
             let behind = self.newest_behind_log;
@@ -84,7 +84,7 @@ impl Store {
     }
 
     fn count_upwards(&mut self, view: &mut View, mut change: Uncounted) {
-        self.own(view);
+        self.begin_version_if_pinned(view);
         loop {
             let cells = &*view.cells;
             let behind = self.newest_behind_log;

@@ -58,7 +58,7 @@ impl Queue {
             prefetch(body.body().head(), usize::from(*lines));
         }
         if part.is_empty() {
-            self.give_up_first_part(spare);
+            self.recycle_first_part(spare);
         }
         first
     }
@@ -77,7 +77,7 @@ impl Queue {
     }
 
     #[cold]
-    fn give_up_first_part(&mut self, spare: &mut Vec<Part>) {
+    fn recycle_first_part(&mut self, spare: &mut Vec<Part>) {
         let empty = self.full.pop_front().unwrap_or_else(|| std::mem::take(&mut self.last));
         if spare.len() < SPARE_PARTS_MAX && empty.capacity() > 0 {
             spare.push(empty);

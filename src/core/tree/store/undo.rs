@@ -100,7 +100,7 @@ impl Store {
         self.undo.entries.shrink_to(ENTRIES_KEPT);
         let mut deleted = std::mem::take(&mut self.undo.deleted);
         for id in deleted.drain(..) {
-            self.leave_soon(view, id);
+            self.remove_when_unseen(view, id);
         }
         deleted.shrink_to(ENTRIES_KEPT);
         self.undo.deleted = deleted;
@@ -124,7 +124,7 @@ impl Store {
 
     /// Puts the content of a pinned version back into these cells, each of which may occur once.
     pub(in crate::tree) fn revert(&mut self, view: &mut View, before: &View, cells: impl Iterator<Item = Id>) {
-        self.assert_is_mine(before);
+        self.assert_owns(before);
         let earlier = cells.map(|id| Earlier::new(view, id, before.body(id).map(Body::content))).collect();
         self.restore(view, earlier);
     }

@@ -101,7 +101,7 @@ impl Watchers {
     }
 
     /// Removes one-shot watches. Returns the connections without any other.
-    pub(super) fn use_up(&mut self) -> Vec<Slot> {
+    pub(super) fn remove_one_shots(&mut self) -> Vec<Slot> {
         if let Some((slot, modes)) = self.only() {
             self.set_only(slot, modes & !STANDARD);
             return if modes == STANDARD { vec![slot] } else { Vec::new() };

@@ -35,7 +35,7 @@ pub struct ShardLoad {
     /// The newest state, committed while the shard was dormant.
     newest: Mutex<Option<Tree>>,
     /// The last transaction that any client of this server may have seen. See
-    /// [`Cnxns::require_zxid`](ringkeeper_core::cnxn::Cnxns::must_see).
+    /// [`Cnxns::require_zxid`](ringkeeper_core::cnxn::Cnxns::require_zxid).
     visible_zxid: AtomicI64,
     /// Whether the next batch of writes is full. Only the ordering shard changes it.
     batch_is_full: AtomicBool,
