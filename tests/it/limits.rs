@@ -1,5 +1,7 @@
 //! Limits on connections, requests, watches and memory, which protect clients from each other.
 
+use std::time::Instant;
+
 use ringkeeper_core::jute::Write;
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
@@ -90,12 +92,21 @@ fn clients_do_not_take_the_files_that_the_log_needs() {
     wait_for("room again", || Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
 }
 
-/// The writes and reads of a normal client, which must all succeed.
-fn work_normally(client: &mut Client) {
-    for _ in 0..100 {
-        client.call(&set("/normal", Some(b"x"))).ok();
-        client.call(&get("/normal", false)).ok();
-    }
+/// Response times of a normal client in ms: median, 99th percentile, maximum.
+fn times_beside(client: &mut Client, count: usize) -> (f64, f64, f64) {
+    let mut times: Vec<f64> = (0..count)
+        .map(|i| {
+            let begin = Instant::now();
+            if i % 2 == 0 {
+                client.call(&set("/normal", Some(b"x"))).ok();
+            } else {
+                client.call(&get("/normal", false)).ok();
+            }
+            begin.elapsed().as_secs_f64() * 1000.0
+        })
+        .collect();
+    times.sort_by(f64::total_cmp);
+    (times[count / 2], times[count * 99 / 100], times[count - 1])
 }
 
 /// 400 clients never read their replies, 300 set as many watches as possible, and 300 send single bytes.
@@ -108,7 +119,7 @@ fn a_thousand_misbehaving_clients_do_not_disturb_others() {
     let mut normal = server.client();
     normal.call(&create("/normal", Some(b"x"))).ok();
     normal.call(&create("/big", Some(&vec![1; BIG]))).ok();
-    work_normally(&mut normal);
+    let alone = times_beside(&mut normal, 200);
     let before = server.resident_bytes();
 
     // A normal client sends something regularly, however long the others take to connect.
@@ -141,11 +152,15 @@ fn a_thousand_misbehaving_clients_do_not_disturb_others() {
             wire
         })
         .collect();
+    let mut beside = (0.0, 0.0, 0.0);
     for _ in 0..5 {
         slow.iter_mut().for_each(|wire| wire.send_bytes(b"x"));
-        work_normally(&mut normal);
+        beside = times_beside(&mut normal, 200);
     }
     let resident = server.resident_bytes();
+    println!("alone: p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms", alone.0, alone.1, alone.2);
+    println!("beside a thousand: p50 {:.2} ms, p99 {:.2} ms, longest {:.2} ms", beside.0, beside.1, beside.2);
+    println!("memory: {} MiB before, {} MiB with them", before >> 20, resident >> 20);
     // Replies that the kernel did not accept, and one more for each client if they are large; about a hundred bytes for
     // each watch; a few KiB for each slow client.
     let bound = (256 << 20) + deaf.len() * (BIG + (64 << 10)) + WATCHES_MAX * 300 + (64 << 20);
