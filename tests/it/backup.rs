@@ -22,7 +22,7 @@ use ringkeeper_storage::log::segments;
 use ringkeeper_storage::readers::{LogFile, find_logs};
 use ringkeeper_testkit::*;
 
-use super::transfer::{ADMIN, admin_of};
+use super::admin_snapshots::{ADMIN, admin_of};
 
 #[track_caller]
 fn tool(arguments: &[&str], code: i32) -> String {

@@ -4,9 +4,9 @@ use std::fs;
 
 use ringkeeper_testkit::*;
 
+use crate::admin_snapshots::{self, ADMIN, admin_of};
 use crate::backup::coverage::moment;
 use crate::tools::run;
-use crate::transfer::{self, ADMIN, admin_of};
 
 /// Runs in a mount namespace. `job DAY` makes a backup, and prints its exit code and the days that are left. `fill`
 /// gives all free space to a file.
@@ -105,7 +105,7 @@ fn the_restore_job_finds_the_day_that_covers_a_time() {
         server.client().call(&set("/", Some(&[day as u8]))).ok();
         times.push(moment());
         server.client().call(&set("/", None)).ok();
-        transfer::snapshot(&admin_of(&server));
+        admin_snapshots::snapshot(&admin_of(&server));
         jobs.run("backup.sh", day, &server, &[], 0);
     }
     let restore = |variables: &[(&str, &str)], code| jobs.run("restore.sh", 3, &server, variables, code);

@@ -10,8 +10,8 @@ use std::process::{Command, Stdio};
 use ringkeeper_testkit::*;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::admin_snapshots::ADMIN;
 use crate::shell::{done, json_of, shell, zk_cli};
-use crate::transfer::ADMIN;
 
 /// Each command that takes or prints a path: lines for the shell, and a part of what they print. They run in this
 /// order.

@@ -11,9 +11,9 @@ use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
+use super::admin_snapshots::{ADMIN, admin_of};
 use super::console::{send, with_console};
 use super::shell::{done, json_of, shell};
-use super::transfer::{ADMIN, admin_of};
 
 /// Waits until `events` with these options prints a line with all of the texts. Returns that line.
 #[track_caller]

@@ -426,9 +426,9 @@ fn a_sweep_names_the_steps_that_it_leaves_out() {
 #[test]
 fn without_a_server_or_with_a_wrong_option_there_is_nothing_to_measure() {
     assert!(latency("--servers nowhere.invalid:1 --count 1", 2).contains("nowhere.invalid:1"));
-    let server = Server::run(crate::transfer::ADMIN);
+    let server = Server::run(crate::admin_snapshots::ADMIN);
 
-    let printed = latency(&format!("--servers {} --count 1", crate::transfer::admin_of(&server)), 2);
+    let printed = latency(&format!("--servers {} --count 1", crate::admin_snapshots::admin_of(&server)), 2);
     assert!(printed.contains("this port speaks HTTP") && is_given_up_at_once(&printed), "{printed}");
     assert!(latency("--op multi --keys 1", 2).contains("--keys 320"));
     assert!(latency("--sweep rate --rate 5", 2).contains("cannot be used with"));

@@ -8,8 +8,8 @@ use std::net::TcpStream;
 use ringkeeper_testkit::*;
 use serde_json::Value;
 
+use crate::admin_snapshots::{ADMIN, admin_of};
 use crate::http::asked;
-use crate::transfer::{ADMIN, admin_of};
 
 fn server() -> Server {
     Server::run(&format!("{ADMIN}4lw.commands.whitelist=*\nclientPortListenBacklog=1024\nmaxSessionTimeout=600000\n"))

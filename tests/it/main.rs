@@ -1,24 +1,30 @@
 //! Real servers on loopback: the wire protocol, recovery after crashes, and the command line.
 //!
 //! Each test starts its own servers, in its own directory below the build directory, and uses the wire protocol
-//! directly. With `RINGKEEPER_TEST_APACHE=HOST:PORT` the tests of `points` also run against that Apache ZooKeeper 3.9,
-//! which verifies the expectations.
+//! directly. With `RINGKEEPER_TEST_APACHE=HOST:PORT` the tests of `wire_protocol` also run against that Apache
+//! ZooKeeper 3.9, which verifies the expectations.
 
-mod announce;
+mod admin_snapshots;
+mod apache_takeover;
 mod audit;
+mod auth_providers;
 mod backup;
 mod chart_backup;
 mod chroot;
+mod command_line;
 mod configs;
 mod connection_limit;
 mod console;
 mod console_changes;
-mod detector;
+mod data_analysis;
+mod data_guard;
 mod durability;
 mod ensemble;
+mod extended_operations;
 mod failover;
+mod failure_detector;
 mod flushes;
-mod front;
+mod four_letter_words;
 mod health;
 mod history_model;
 mod http;
@@ -26,6 +32,7 @@ mod https;
 mod journal;
 mod keeper;
 mod kerberos;
+mod large_ensemble;
 mod latency;
 mod limits;
 mod log_history;
@@ -33,19 +40,13 @@ mod log_replay;
 mod long_replies;
 mod long_turns;
 mod members;
-mod mishaps;
-mod moving;
 mod observers;
-mod points;
 mod programs;
-mod providers;
-mod questions;
 mod quorum_auth;
 mod quorums;
 mod read_pacing;
 mod reconfig;
 mod recover;
-mod replay;
 mod retention;
 mod revocation;
 mod runtimes;
@@ -55,17 +56,16 @@ mod scripts;
 mod security;
 mod security_page;
 mod sessions;
-mod seven;
 mod shell;
 mod shell_json;
 mod shell_limits;
 mod stalls;
 mod standalone;
+mod startup_log;
 mod status;
-mod surface;
 mod tls;
 mod tools;
 mod tools_page;
 mod top;
-mod transfer;
-mod words;
+mod watch_replay;
+mod wire_protocol;

@@ -10,7 +10,7 @@
 //! | `SASLAuthenticationProvider.superPassword` | [`a_configuration_that_is_shown_has_no_password`] |
 //! | `allowSaslFailedClients` | [`a_failed_login_may_continue_if_configured`] |
 //! | `sessionRequireClientSASLAuth` | [`where_a_login_is_demanded_nothing_is_answered_before_it`] |
-//! | `enforce.auth.*` | the same, and `surface.rs` for other schemes |
+//! | `enforce.auth.*` | the same, and `extended_operations.rs` for other schemes |
 //! | `ensembleAuthName` | [`clients_of_another_ensemble_are_turned_away`] |
 //! | `X509AuthenticationProvider.superUser` | `tls.rs` |
 //! | a section with `Krb5LoginModule` | [`the_tools_log_in_by_kerberos`], and `tests/clients/kazoo_sasl.sh` |

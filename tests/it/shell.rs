@@ -16,9 +16,9 @@ use ringkeeper_testkit::*;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::admin_snapshots::{ADMIN, admin_of};
 use crate::observers::metric;
 use crate::scripts::copy_scripts;
-use crate::transfer::{ADMIN, admin_of};
 
 pub fn shell(server: &str) -> Command {
     let mut command = isolated_command(program_path("ringkeeper-cli"));
@@ -242,7 +242,7 @@ fn errors_say_what_to_do() {
 
     let (_, err, _) = once(&format!("{address}/nochroot"), &["ls", "/"]);
     assert!(err.contains("/nochroot, the path behind the server's address, does not exist"), "{err}");
-    let (_, err, _) = once(&crate::transfer::admin_of(&server), &["ls", "/"]);
+    let (_, err, _) = once(&crate::admin_snapshots::admin_of(&server), &["ls", "/"]);
     assert!(err.contains("This port speaks HTTP"), "{err}");
     // The same texts are in JSON, and `--json` may stand in a line of the shell.
     let (told, _) = json_of(&address, &["create", "/no/parent"]);

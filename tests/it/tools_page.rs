@@ -7,8 +7,8 @@ use std::path::Path;
 
 use ringkeeper_testkit::*;
 
+use crate::admin_snapshots::{ADMIN, admin_of, snapshot};
 use crate::tools::{Said, run};
-use crate::transfer::{ADMIN, admin_of, snapshot};
 
 const PAGE: &str = include_str!("../../docs/tools.md");
 /// How the page names the server and its `dataDir`.

@@ -11,7 +11,7 @@ use rustix::net::{AddressFamily, SocketType, bind, listen, socket};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use super::transfer::{ADMIN, admin_of};
+use super::admin_snapshots::{ADMIN, admin_of};
 
 fn top(arguments: &[&str]) -> Output {
     let mut command = isolated_command(program_path("ringkeeper-cli"));

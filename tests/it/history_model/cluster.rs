@@ -12,7 +12,7 @@ use ringkeeper_testkit::*;
 use super::small_disk::SmallDisk;
 use super::source::Source;
 use super::tool::{self, hex_after, text};
-use crate::transfer::{self, ADMIN, admin_of};
+use crate::admin_snapshots::{self, ADMIN, admin_of};
 
 /// No session expires, because the model would not know the zxid of that.
 const SESSION_TIMEOUT_MS: i32 = 3_600_000;
@@ -232,5 +232,5 @@ fn has_transaction(file: &LogFile, zxid: Zxid) -> bool {
 
 /// Makes a server of ringkeeper write a snapshot.
 pub fn take_snapshot(server: &Server) {
-    transfer::snapshot(&admin_of(server));
+    admin_snapshots::snapshot(&admin_of(server));
 }

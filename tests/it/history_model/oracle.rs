@@ -14,7 +14,7 @@ use ringkeeper_testkit::*;
 use super::source::Source;
 use super::tool::Answer;
 use super::truth::Truth;
-use crate::transfer::ADMIN;
+use crate::admin_snapshots::ADMIN;
 
 pub struct Oracle {
     /// Separate from that of the events, because the questions depend on timing.

@@ -7,13 +7,13 @@ use ringkeeper_storage::log::segments;
 use ringkeeper_testkit::wait_for;
 
 use super::Life;
+use crate::admin_snapshots::admin_of;
 use crate::history_model::backups::{Backup, Run};
 use crate::history_model::cluster::{Cluster, Product, Setup, take_snapshot};
 use crate::history_model::mishap::{Files, MISHAPS, Mishap, wait_for_spare_segment};
 use crate::history_model::source::Source;
 use crate::history_model::tool::{self, contents, hex_after, text};
 use crate::history_model::workload::{InFlight, Session, read_values};
-use crate::transfer::admin_of;
 
 /// More transactions than a leader keeps in memory for a DIFF.
 const FAR_BEHIND: usize = 510;

@@ -3,9 +3,9 @@
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
+use crate::admin_snapshots::{ADMIN, admin_of, snapshot};
 use crate::shell::{done, json_of};
 use crate::tools::{ends_with, lines, log_tool, run, snapshot_tool, text};
-use crate::transfer::{ADMIN, admin_of, snapshot};
 
 fn write_all(client: &mut Client, requests: impl IntoIterator<Item = Request>) {
     let requests: Vec<Request> = requests.into_iter().collect();
