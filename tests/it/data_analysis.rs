@@ -1,4 +1,4 @@
-//! What fills the log, what is large in a snapshot, when did this ephemeral end, and which path keeps failing.
+//! The tools' reports about data: the paths that fill the log, the largest znodes, ephemerals, and failed writes.
 
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Requests beyond the basic operations: times to live, containers, lists and counts, quotas, enforced authentication.
 //!
-//! With `RINGKEEPER_TEST_APACHE_SURFACE=HOST:PORT`, some tests also run against that server: an Apache ZooKeeper 3.9
-//! started by `tests/harness/apache.sh` with the settings and options that `surface_of_apache` names.
+//! With `RINGKEEPER_TEST_APACHE_EXTENDED=HOST:PORT`, some tests also run against that server: an Apache ZooKeeper 3.9
+//! started by `tests/harness/apache.sh` with the settings and options that `everywhere_extended` names.
 
 use ringkeeper_core::jute::{Reader, Write};
 use ringkeeper_core::proto::client::AclList;
@@ -14,8 +14,8 @@ use ringkeeper_testkit::*;
 const SETTINGS: &str = "tickTime=200\nenforceQuota=true\nreconfigEnabled=true\n\
                         extendedTypesEnabled=true\nznode.container.checkIntervalMs=200\n";
 
-fn surface_of_apache(check: impl Fn(&Place)) {
-    everywhere_with(SETTINGS, "RINGKEEPER_TEST_APACHE_SURFACE", check);
+fn everywhere_extended(check: impl Fn(&Place)) {
+    everywhere_with(SETTINGS, "RINGKEEPER_TEST_APACHE_EXTENDED", check);
 }
 
 const SEQUENTIAL_WITH_TTL: i32 = 6;
@@ -61,7 +61,7 @@ fn times_to_live_are_refused_while_they_are_off() {
 
 #[test]
 fn times_to_live_are_checked() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let mut client = place.client();
         let path = place.path("ttl");
         for (request, err) in [
@@ -89,7 +89,7 @@ fn times_to_live_are_checked() {
 
 #[test]
 fn a_multi_may_hold_times_to_live() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let mut client = place.client();
         let (a, b, c) = (place.path("a"), place.path("b"), place.path("c"));
         // In opcode 21, another flag means a plain create, and the time to live is ignored.
@@ -121,7 +121,7 @@ fn a_multi_may_hold_times_to_live() {
 
 #[test]
 fn expired_znodes_are_removed_after_their_children() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let (mut watcher, mut client) = (place.client(), place.client());
         let (plain, parent) = (place.path("plain"), place.path("parent"));
         let child = format!("{parent}/child");
@@ -143,7 +143,7 @@ fn expired_znodes_are_removed_after_their_children() {
 
 #[test]
 fn containers_go_when_their_last_child_does() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let mut client = place.client();
         let (used, unused) = (place.path("used"), place.path("unused"));
         for path in [&used, &unused] {
@@ -183,7 +183,7 @@ fn times_to_live_outlast_a_restart() {
 
 #[test]
 fn a_session_can_list_its_ephemerals() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let (mut other, mut client) = (place.client(), place.client());
         other.call(&create_ephemeral(&place.path("other"))).ok();
         let names = ["a", "ab", "b"].map(|name| place.path(name));
@@ -233,7 +233,7 @@ fn a_session_can_list_its_ephemerals() {
 
 #[test]
 fn descendants_of_a_znode_are_counted() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let mut client = place.client();
         let count = |client: &mut Client, path: &str| {
             let reply = client.call(&get_all_children_number(path));
@@ -301,7 +301,7 @@ fn an_exceeded_quota_is_logged_once() {
 
 #[test]
 fn hard_quotas_are_kept() {
-    surface_of_apache(|place| {
+    everywhere_extended(|place| {
         let mut client = place.client();
         let limits = b"count=-1,bytes=-1=;byteHardLimit=10;countHardLimit=3";
         let quota = client.set_quota(&place.root, limits);
@@ -347,7 +347,7 @@ fn a_reconfiguration_is_refused_in_the_words_of_the_setting() {
         body.put_string("server.1=127.0.0.1:1:2;3");
         body.put_long(-1);
     });
-    surface_of_apache(|place| assert_eq!(place.client().call(&reconfig).err, -6));
+    everywhere_extended(|place| assert_eq!(place.client().call(&reconfig).err, -6));
     everywhere(|place| assert_eq!(place.client().call(&reconfig).err, -123));
 }
 

@@ -1,4 +1,4 @@
-//! Details of the client protocol that are easy to get wrong, numbered as in the specification's list.
+//! Details of the client protocol that are easy to get wrong.
 
 use ringkeeper_core::jute::Write;
 use ringkeeper_core::proto::client::{Acl, AclList, ConnectRequest, Id, perms};
@@ -40,7 +40,7 @@ fn event_bytes(zxid: i64, kind: i32, path: &str) -> String {
 }
 
 #[test]
-fn point_01_a_failed_multi_has_header_err_0() {
+fn a_failed_multi_has_header_err_0() {
     everywhere(|place| {
         let mut client = place.client();
         let ops = [create(&place.path("a"), None), delete(&place.path("none"), -1)];
@@ -57,7 +57,7 @@ fn point_01_a_failed_multi_has_header_err_0() {
 }
 
 #[test]
-fn point_02_after_the_failing_op_comes_minus_2_and_before_it_0() {
+fn after_the_failing_op_comes_minus_2_and_before_it_0() {
     everywhere(|place| {
         let mut client = place.client();
         let (a, b) = (place.path("a"), place.path("b"));
@@ -79,7 +79,7 @@ fn point_02_after_the_failing_op_comes_minus_2_and_before_it_0() {
 }
 
 #[test]
-fn point_03_exists_on_a_missing_znode_leaves_a_watch_though_it_errs() {
+fn exists_on_a_missing_znode_leaves_a_watch_though_it_errs() {
     everywhere(|place| {
         let mut watcher = place.client();
         let a = place.path("a");
@@ -90,7 +90,7 @@ fn point_03_exists_on_a_missing_znode_leaves_a_watch_though_it_errs() {
 }
 
 #[test]
-fn point_04_delete_and_create_ask_the_acl_of_the_parent() {
+fn delete_and_create_ask_the_acl_of_the_parent() {
     everywhere(|place| {
         let mut client = place.client();
         let (parent, child) = (place.path("p"), place.path("p/c"));
@@ -109,7 +109,7 @@ fn point_04_delete_and_create_ask_the_acl_of_the_parent() {
 }
 
 #[test]
-fn point_05_the_wire_cversion_is_not_the_sequence_counter() {
+fn the_wire_cversion_is_not_the_sequence_counter() {
     everywhere(|place| {
         let mut client = place.client();
         let (a, s) = (place.path("a"), place.path("s-"));
@@ -126,7 +126,7 @@ fn point_05_the_wire_cversion_is_not_the_sequence_counter() {
 }
 
 #[test]
-fn point_06_the_root_begins_with_cversion_minus_1() {
+fn the_root_begins_with_cversion_minus_1() {
     everywhere(|place| {
         let mut client = place.client();
         let root = client.call(&exists("/", false)).stat();
@@ -148,7 +148,7 @@ fn point_06_the_root_begins_with_cversion_minus_1() {
 }
 
 #[test]
-fn point_07_containers_show_no_ephemeral_owner_and_ttl_is_refused_but_not_fatal() {
+fn containers_show_no_ephemeral_owner_and_ttl_is_refused_but_not_fatal() {
     everywhere(|place| {
         let mut client = place.client();
         let container = place.path("c");
@@ -170,7 +170,7 @@ fn point_07_containers_show_no_ephemeral_owner_and_ttl_is_refused_but_not_fatal(
 }
 
 #[test]
-fn point_08_a_connection_with_data_and_child_watch_hears_of_a_removal_once() {
+fn a_connection_with_data_and_child_watch_hears_of_a_removal_once() {
     everywhere(|place| {
         let (mut watcher, mut other) = (place.client(), place.client());
         let a = place.path("a");
@@ -188,7 +188,7 @@ fn point_08_a_connection_with_data_and_child_watch_hears_of_a_removal_once() {
 }
 
 #[test]
-fn point_09_the_handshake_reply_is_as_long_as_the_request_asks() {
+fn the_handshake_reply_is_as_long_as_the_request_asks() {
     everywhere(|place| {
         for (read_only, length) in [(None, 36), (Some(false), 37), (Some(true), 37)] {
             let mut wire = Wire::dial(&place.address);
@@ -204,7 +204,7 @@ fn point_09_the_handshake_reply_is_as_long_as_the_request_asks() {
 }
 
 #[test]
-fn point_10_a_client_that_has_seen_more_is_turned_away_without_a_word() {
+fn a_client_that_has_seen_more_is_turned_away_without_a_word() {
     everywhere(|place| {
         let mut wire = Wire::dial(&place.address);
         wire.send(&encoded(&ConnectRequest { last_zxid_seen: Zxid(1 << 62), ..new_session(30_000) }));
@@ -217,7 +217,7 @@ fn point_10_a_client_that_has_seen_more_is_turned_away_without_a_word() {
 }
 
 #[test]
-fn point_11_moved_and_expired_sessions_lose_their_connection_without_a_word() {
+fn moved_and_expired_sessions_lose_their_connection_without_a_word() {
     everywhere(|place| {
         let mut first = place.client();
         let mut second = Client::attach(&place.address, first.session, &first.password).expect("the same session");
@@ -239,7 +239,7 @@ fn point_11_moved_and_expired_sessions_lose_their_connection_without_a_word() {
 }
 
 #[test]
-fn point_12_the_reply_to_add_watch_has_a_body_of_4_bytes() {
+fn the_reply_to_add_watch_has_a_body_of_4_bytes() {
     everywhere(|place| {
         let (mut watcher, mut other) = (place.client(), place.client());
         let a = place.path("a");
@@ -266,7 +266,7 @@ fn point_12_the_reply_to_add_watch_has_a_body_of_4_bytes() {
 }
 
 #[test]
-fn point_13_null_data_is_not_empty_data() {
+fn null_data_is_not_empty_data() {
     everywhere(|place| {
         let mut client = place.client();
         for (name, data, bytes) in [("null", None, "ffffffff"), ("empty", Some(&b""[..]), "00000000")] {
@@ -283,7 +283,7 @@ fn point_13_null_data_is_not_empty_data() {
 }
 
 #[test]
-fn point_14_errors_have_no_body_and_sasl_without_sasl_answers_a_null_token() {
+fn errors_have_no_body_and_sasl_without_sasl_answers_a_null_token() {
     everywhere(|place| {
         let mut client = place.client();
         let none = place.path("none");
@@ -306,7 +306,7 @@ fn point_14_errors_have_no_body_and_sasl_without_sasl_answers_a_null_token() {
 }
 
 #[test]
-fn point_15_the_reply_to_auth_echoes_its_xid_and_says_zxid_0() {
+fn the_reply_to_auth_echoes_its_xid_and_says_zxid_0() {
     everywhere(|place| {
         let mut client = place.client();
         let packet = auth("digest", b"user:secret");
@@ -319,7 +319,7 @@ fn point_15_the_reply_to_auth_echoes_its_xid_and_says_zxid_0() {
 }
 
 #[test]
-fn point_16_an_unknown_operation_is_answered_and_the_connection_closed() {
+fn an_unknown_operation_is_answered_and_the_connection_closed() {
     everywhere(|place| {
         // A check is not allowed outside a multi either.
         for request in [Request { op: 999, body: Vec::new() }, check(&place.root, -1)] {
@@ -331,7 +331,7 @@ fn point_16_an_unknown_operation_is_answered_and_the_connection_closed() {
 }
 
 #[test]
-fn point_17_setting_the_same_value_is_a_change() {
+fn setting_the_same_value_is_a_change() {
     everywhere(|place| {
         let (mut watcher, mut client) = (place.client(), place.client());
         let a = place.path("a");
@@ -346,7 +346,7 @@ fn point_17_setting_the_same_value_is_a_change() {
 }
 
 #[test]
-fn point_18_quota_stats_change_without_a_version() {
+fn quota_stats_change_without_a_version() {
     everywhere(|place| {
         let (mut watcher, mut client) = (place.client(), place.client());
         client.call(&create(&place.path("before"), Some(b"123"))).ok();
