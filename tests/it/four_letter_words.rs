@@ -555,3 +555,47 @@ fn the_version_line_tells_when_the_server_was_built() {
         assert!(changed / 60 * 60 <= built, "{line}, {changed}");
     }
 }
+
+#[test]
+fn only_srvr_is_answered_unless_more_is_allowed() {
+    let server = Server::run("");
+    let ask = |word: &str| ask(&server.address(), word);
+    assert!(ask("srvr").contains("\nMode: standalone\n"));
+    for word in ["ruok", "stat", "mntr", "conf", "envi", "dirs", "wchs", "isro"] {
+        assert_eq!(ask(word), format!("{word} is not executed because it is not in the whitelist.\n"));
+    }
+    // Any other word is read as a length, which is invalid.
+    for word in ["GET ", "none", "RUOK"] {
+        assert_eq!(ask(word), "");
+    }
+}
+
+#[test]
+fn words_that_are_allowed_are_answered() {
+    let server = Server::run("4lw.commands.whitelist=ruok, isro,mntr,stat,conf\n");
+    let mut client = server.client();
+    client.call(&create("/a", Some(b"1"))).ok();
+    client.call(&get("/a", true)).ok();
+    let ask = |word: &str| ask(&server.address(), word);
+    assert_eq!(ask("ruok"), "imok");
+    assert_eq!(ask("isro"), "rw");
+    assert!(ask("srvr").contains("\nZxid: 0x2\n"), "always allowed");
+    assert_eq!(ask("wchs"), "wchs is not executed because it is not in the whitelist.\n");
+    assert!(ask("conf").contains(&format!("clientPort={}\n", server.port())));
+    // Apache counts the root twice.
+    let stat = ask("stat");
+    assert!(stat.contains("\nMode: standalone\nNode count: 6\n"), "{stat}");
+    let mntr = ask("mntr");
+    for line in ["zk_server_state\tstandalone", "zk_znode_count\t6", "zk_watch_count\t1"] {
+        assert!(mntr.lines().any(|found| found == line), "{line:?} is missing:\n{mntr}");
+    }
+    client.assert_alive();
+}
+
+#[test]
+fn a_word_behind_a_handshake_is_a_length() {
+    let server = Server::run("4lw.commands.whitelist=*\n");
+    let mut client = server.client();
+    client.wire.send_bytes(b"ruok");
+    client.wire.assert_closed();
+}

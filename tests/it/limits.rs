@@ -272,3 +272,29 @@ fn a_transaction_that_is_too_long_is_refused_with_a_warning() {
         });
     }
 }
+
+#[test]
+fn connections_of_one_address_are_limited() {
+    three_connections_and_no_more("maxClientCnxns=3\n");
+}
+
+#[test]
+fn connections_are_limited_altogether() {
+    three_connections_and_no_more("maxCnxns=3\n");
+}
+
+fn three_connections_and_no_more(settings: &str) {
+    let server = Server::run(settings);
+    let mut clients: Vec<Client> = Vec::new();
+    wait_for("room", || {
+        // The connection that checked whether the server serves may still count.
+        clients.extend(Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
+        (clients.len() == 3).then_some(())
+    });
+    Wire::dial(&server.address()).assert_closed();
+    clients.pop().expect("three").wire.hang_up();
+    wait_for("a place that came free", || Client::connect_with(&server.address(), &new_session(SESSION_TIMEOUT_MS)));
+    for client in &mut clients {
+        client.assert_alive();
+    }
+}
