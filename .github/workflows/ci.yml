@@ -1,5 +1,5 @@
-# Runs the checks of .ci/run and the due suites on each change, and packaging/release on each tag of a version. Once a
-# week, it runs all suites, and builds with the newest stable Rust. Publishing is left to the owner.
+# Runs the checks of .ci/run and all suites on each change, and then packaging/release on each tag of a version. Once a
+# week, it also builds with the newest stable Rust. Publishing is left to the owner.
 name: ci
 
 on:
@@ -69,10 +69,8 @@ jobs:
       - *checkout
       - *prepare
       - id: choose
-        env:
-          GROUP: ${{ github.event_name == 'schedule' && 'all' || 'due' }}
         run: |
-          others=$(tests/run --list next "$GROUP" | awk '$2 != "usual" { printf ", \"%s\"", $1 }')
+          others=$(tests/run --list all | awk '$2 != "usual" { printf ", \"%s\"", $1 }')
           echo "suites=[\"usual\"$others]" >>"$GITHUB_OUTPUT"
       - run: tests/harness/build.sh programs
       - uses: actions/upload-artifact@v7
@@ -105,7 +103,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [checks, suite]
+    needs: [checks, build, suite]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container: *container
@@ -113,7 +111,9 @@ jobs:
       - *checkout
       - *prepare
       - *micromamba
-      - run: packaging/release --pgo
+      - env:
+          SUITES: ${{ join(fromJSON(needs.build.outputs.suites), ' ') }}
+        run: packaging/release --pgo --passed "$SUITES"
       - uses: actions/upload-artifact@v7
         with:
           name: ringkeeper-${{ github.ref_name }}

@@ -1,5 +1,6 @@
 """Checks tests/suites.toml, and runs tests/run in a repository with small suites. .ci/lint runs this."""
 
+import dataclasses
 import fnmatch
 import os
 import re
@@ -18,11 +19,16 @@ class Table(unittest.TestCase):
         for suite in suites.read_table():
             with self.subTest(suite.name):
                 self.assertIn(suite.tier, suites.TIERS)
-                self.assertEqual(suites.plan([suite]), [suite], "it is too long for CI")
+                self.assertEqual(suites.plan([suite], suites.MINUTES_MAX, 0), [suite], "it is too long for CI")
                 self.assertFalse(suite.retry and suite.tier == "safety", "a retry could hide a loss")
                 subprocess.run(["bash", "-n", "-c", suite.command], check=True)
                 for path in [*suite.paths, *re.findall(r"\b(?:tests|benches)/[\w./]+", suite.command)]:
                     self.assertTrue(suites.git("ls-files", "--", path), f"{path} matches no file")
+
+    def test_without_a_record_each_suite_gets_its_turn(self):
+        table = [dataclasses.replace(it, last=None) for it in suites.read_table() if it.tier != "usual"]
+        firsts = [suites.plan(table, suites.MINUTES_MAX, turn)[0] for turn in range(len(table))]
+        self.assertCountEqual(firsts, table)
 
     def test_each_ignored_test_names_its_suite(self):
         names = [suite.name for suite in suites.read_table()]
@@ -36,7 +42,7 @@ class Runner(unittest.TestCase):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         shutil.copytree(REPO / "tests/harness", self.root / "tests/harness")
         shutil.copy(REPO / "tests/run", self.root / "tests")
-        self.shell("git init -q; echo /target >.gitignore; echo '#' >tests/passes; touch source")
+        self.shell("git init -q; echo /target >.gitignore; touch source")
 
     def shell(self, command, code=0):
         environment = {"PATH": os.environ["PATH"]}
@@ -79,7 +85,8 @@ class Runner(unittest.TestCase):
 
     def test_a_pass_lasts_until_its_paths_change(self):
         self.add("good")
-        self.shell("tests/run good; tests/run good; [ $(wc -l <tests/passes) = 2 ]; touch unrelated")
+        self.shell("tests/run good; tests/run good; [ $(wc -l <target/passes) = 1 ]")
+        self.assertEqual(self.shell("git status --porcelain; touch unrelated"), "")
         self.commit("--amend")
         self.assertEqual(self.listed("due"), [])
         self.shell("echo change >source")
@@ -123,24 +130,36 @@ class Runner(unittest.TestCase):
         self.shell("tests/run good; rm -rf .git")
         self.assertEqual(self.listed("due"), ["good"])
 
-    def test_next_prefers_due_then_safety_then_short(self):
+    def test_next_rotates_with_the_commits_and_fits_its_minutes(self):
         self.add("always", tier="usual")
         self.add("wide", minutes=20)
-        self.add("small", minutes=1)
         self.add("slow", tier="safety", minutes=15)
-        self.add("fast", tier="safety", minutes=5)
-        self.assertEqual(self.listed("next"), ["fast", "slow", "small"])
-        self.results("next")
-        self.assertEqual(self.listed("next"), ["wide", "small"])
-        self.shell("sed -Ei '/^slow/s/ [0-9]{4}-/ 2000-/' tests/passes; tests/run wide")
-        self.assertEqual(self.listed("next")[0], "slow")
+        self.add("marked", tier="safety", minutes=6, more="first=true")
+        self.add("small", minutes=1)
+        self.commit("--allow-empty")
+        self.commit("--allow-empty")
+        for expected in ("small marked slow", "wide small", "slow marked small", "marked slow small"):
+            self.assertEqual(self.listed("next"), expected.split())
+            self.assertEqual(sorted(self.listed("--minutes 10 next")), ["marked", "small"])
+            self.commit("--allow-empty")
 
-    def test_next_begins_with_the_oldest_pass_of_any_tier(self):
-        self.add("old", minutes=10)
-        self.add("short", tier="safety", minutes=10)
-        self.add("marked", tier="safety", minutes=15, more="first=true")
-        self.shell("tests/run all; sed -Ei '/^old/s/ [0-9]{4}-/ 2000-/' tests/passes; echo change >source")
-        self.assertEqual(self.listed("next"), ["old", "marked"])
+    def test_next_rotates_in_a_shallow_clone(self):
+        self.add("one", minutes=20)
+        self.add("other", minutes=20)
+        for _ in range(40):
+            self.commit("--allow-empty")
+            self.shell("git rev-parse HEAD >.git/shallow")
+            if self.listed("next") == ["one"]:
+                return
+        self.fail("a count of the commits would always choose the second suite")
+
+    def test_next_prefers_due_suites(self):
+        self.add("safe", tier="safety", minutes=20)
+        self.add("wide", minutes=20)
+        self.shell("tests/run safe")
+        for _ in range(2):
+            self.assertEqual(self.listed("next"), ["wide"])
+            self.commit("--allow-empty")
 
 
 if __name__ == "__main__":
