@@ -180,7 +180,7 @@ class Server:
             self.process = None
 
     def remove_apache_guard(self) -> None:
-        """Lets Apache start after a crash of ringkeeper, as the releases before 0.4 did."""
+        """Lets Apache start after a crash of ringkeeper, as an operator who deletes the blocker would."""
         (self.data / "version-2/log.7fffffffffffffff.needs-prepare-apache").unlink()
 
     def restart(self):

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Upgrades three servers from an earlier release by a rolling restart under load, and goes back. After each step, the
-# leader is killed. No write and no session may be lost. One backup continues through all steps, and each of its states
-# must restore. Needs root.
+# Upgrades three servers from the previous release by a rolling restart under load, and goes back. After each step,
+# the leader is killed. No write and no session may be lost. One backup continues through all steps, and each of its
+# states must restore. Needs root.
 #
 #   upgrade.sh [PROGRAM]
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 
 # The commit of the last release.
-released=1e82c35b
+released=cb062f45
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 mkdir -p "$PEERS_DIR/tmp"

@@ -77,11 +77,6 @@
 {{- fail "the servers would not find each other while some authenticate and others do not. To change auth.quorum.enabled, set updateStrategy.type=OnDelete, and delete all pods at once" -}}
 {{- end -}}
 {{- $members := get (default dict .metadata.annotations) "ringkeeper/members" | default "fixed" -}}
-{{- /* Earlier versions of this chart gave no members to a `command`. */ -}}
-{{- $server := dig "spec" "template" "spec" "containers" (list dict) . | first | toJson -}}
-{{- if and (eq $members "changeable") (gt (int .spec.replicas) 1) (gt (int $.Values.replicaCount) 1) (regexMatch "run\\.sh|start-foreground" $server) (not (regexMatch "/scripts/setup\\.sh|ZOO_SERVERS" $server)) -}}
-{{- fail "because of `command`, the pods run as standalone servers, and their data differs. To keep that of the first one, upgrade with replicaCount=1, and delete the volumes of the others" -}}
-{{- end -}}
 {{- if and (eq $members "changeable") (eq (include "ringkeeper.members" $) "fixed") (lt 0 (int .spec.replicas)) (lt (int .spec.replicas) (int $.Values.replicaCount)) -}}
 {{- fail (printf "%s makes the membership static, and new, empty servers could then form a quorum. Raise replicaCount in an upgrade before that" (include "ringkeeper.fixedBy" $ | default "reconfigEnabled=false")) -}}
 {{- end -}}

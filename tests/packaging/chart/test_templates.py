@@ -154,14 +154,6 @@ class Pods(Case):
         objects = render(THREE | {"command": command})
         self.assertEqual((variables(objects)["MEMBERS"], server(objects)["command"]), ("changeable", command))
 
-    def test_standalone_servers_are_not_merged(self) -> None:
-        own = {"command": ["/entrypoint.sh", "/run.sh"]}
-        running = render(THREE)
-        server(running).update(own)
-        self.refused("their data differs", THREE | own, running)
-        render(own, cluster=running)
-        render(THREE | own, cluster=render(THREE | own))
-
     def test_the_users_variables_replace_ours(self) -> None:
         names = [*variables(render({})), "ZOO_SERVERS"]
         extra = [{"name": name, "value": value} for value in ("first", "own") for name in names]
