@@ -196,8 +196,8 @@ impl DiskWork {
                     "The leader's data replaces this server's, which differs. The old files are kept in {place}. If the \
                      other servers have lost their data, these files may be the only copy"
                 );
-                let step;
-                (*self, step) = DiskWork::install(replacement);
+                let (work, step) = DiskWork::install(replacement);
+                *self = work;
                 step
             }
             (DiskWork::Keeping { .. }, Err(error)) => {

@@ -198,8 +198,9 @@ impl Elections {
                     if !planted::is(Bug::MovedPeersForgotten) {
                         self.drive(now, Input::Links(links::Event::View(view.clone())), actions);
                     }
-                    let me = view.current().member(self.settings.my_id);
-                    actions.extend(me.map(|me| Action::Listen(addresses(me, self.settings.listen_on_all_ips))));
+                    if let Some(me) = view.current().member(self.settings.my_id) {
+                        actions.push(Action::Listen(addresses(me, self.settings.listen_on_all_ips)));
+                    }
                 }
                 self.on_role(now, event, actions);
             }
@@ -271,8 +272,8 @@ impl Elections {
                 Input::Election(event) => self.drive_guard(now, guard::Event::Election(event), &mut inputs, actions),
                 Input::Guard(event) => self.drive_guard(now, event, &mut inputs, actions),
                 Input::Links(event) => {
-                    if let (Some(guard), links::Event::Send { to, .. } | links::Event::SendStanding(to)) =
-                        (&self.guard, &event)
+                    if let Some(guard) = &self.guard
+                        && let links::Event::Send { to, .. } | links::Event::SendStanding(to) = &event
                     {
                         self.links.set_standing(*to, guard.standing_for(*to));
                     }
@@ -423,7 +424,8 @@ impl Elections {
 
     /// Sends the result of the election, because only a notification can announce the detector and the guard.
     fn announce_features(&self, to: ServerId, inputs: &mut VecDeque<Input>) {
-        if let Some(notification) = self.election.result().filter(|_| self.detector.is_some() || self.guard.is_some()) {
+        let has_features = self.detector.is_some() || self.guard.is_some();
+        if has_features && let Some(notification) = self.election.result() {
             inputs.push_back(Input::Links(links::Event::Send { to, notification }));
         }
     }

@@ -55,9 +55,10 @@ impl ConnectAttempts {
         if planted::is(Bug::DialledForEver) {
             return Ok(self.at.retry_pauses_ms()[0]);
         }
-        pause_ms
-            .filter(|_| self.spent_ms < self.ms_max())
-            .ok_or_else(|| Event::LeaderUnreachable(format!("cannot connect to server {}: {why}", self.master)))
+        match pause_ms {
+            Some(pause_ms) if self.spent_ms < self.ms_max() => Ok(pause_ms),
+            _ => Err(Event::LeaderUnreachable(format!("cannot connect to server {}: {why}", self.master))),
+        }
     }
 }
 

@@ -230,7 +230,8 @@ impl OrderingState {
 
     /// The log space for a write of a standalone server, if it is larger than the last prepared segment.
     fn oversized_bytes(&self, ask: &OrderingRequest) -> Option<usize> {
-        let (Engine::Standalone(pipeline), OrderingRequest::Writes(writes)) = (&self.engine, ask) else { return None };
+        let Engine::Standalone(pipeline) = &self.engine else { return None };
+        let OrderingRequest::Writes(writes) = ask else { return None };
         let write = writes.first();
         // The first is an upper bound, which is far too high for a multi of recursive deletes.
         let payload_bytes = write.op.bytes().min(2 * write.sent.body.len());
@@ -432,9 +433,10 @@ impl OrderingState {
         if let OrderingRequest::Writes(writes) = &ask {
             if writes.count() > 1 && !has_ample_room {
                 // There may be room for only some of them.
-                return writes
-                    .split()
-                    .for_each(|alone| self.order_one(now, wall, is_stalled, OrderingRequest::Writes(alone)));
+                for single in writes.split() {
+                    self.order_one(now, wall, is_stalled, OrderingRequest::Writes(single));
+                }
+                return;
             }
             self.single_writes += u32::from(writes.is_single);
             if self.last_writer.replace(writes.writer.cnxn) != Some(writes.writer.cnxn) {

@@ -251,7 +251,7 @@ impl Upkeep {
 
     /// The segment could not be prepared. `is_old_there`: the file that was to be reused still exists.
     pub fn segment_failed(&mut self, segment: NewSegment, is_old_there: bool) {
-        if let Some(recycled) = segment.recycled.filter(|_| is_old_there) {
+        if is_old_there && let Some(recycled) = segment.recycled {
             self.recyclable.keep(recycled, segment.bytes);
         }
     }
@@ -293,10 +293,13 @@ impl Upkeep {
         if let Some(oldest) = self.oldest_covered(snapshots) {
             self.release_through(log, oldest);
         }
+        if !is_low {
+            return None;
+        }
         // A later file than `newest_snapshot` may be corrupt: the start has passed over it.
         let newest = self.newest_snapshot.filter(|newest| snapshots.contains(newest));
         let mut oldest_with_log = None;
-        for (at, zxid) in snapshots.iter().enumerate().rev().filter(|_| is_low) {
+        for (at, zxid) in snapshots.iter().enumerate().rev() {
             // The log of the last fallbacks for a start goes only when nothing else is left.
             let is_last_resort = at < SNAPSHOTS_COVERED - 1;
             let is_enough = self.recyclable.len() > 1
@@ -424,7 +427,8 @@ impl Upkeep {
         logged: LogVolume,
         serving_changes: u64,
     ) -> Option<SnapshotSource> {
-        if let (Snapshot::None, Some((data_tree, _))) = (&self.snapshot, state)
+        if matches!(self.snapshot, Snapshot::None)
+            && let Some((data_tree, _)) = state
             && self.is_due(data_tree.tree().zxid(), logged)
         {
             self.snapshot = Snapshot::Waiting(Box::new(self.source_of(data_tree)), serving_changes, logged);

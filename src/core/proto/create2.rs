@@ -47,7 +47,9 @@ fn positions(txn: &[u8]) -> Vec<usize> {
         let mut found = Vec::new();
         for _ in 0..parts {
             let at = r.position();
-            found.extend((r.int()? == OpCode::Create2 as i32).then_some(at));
+            if r.int()? == OpCode::Create2 as i32 {
+                found.push(at);
+            }
             r.buffer()?;
         }
         Ok(found)

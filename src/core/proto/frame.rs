@@ -63,8 +63,9 @@ impl<'a> Request<'a> {
         std::iter::from_fn(move || {
             let (head, rest) = frames.split_first_chunk::<{ Request::HEAD_BYTES }>()?;
             let field = |number: usize| i32::from_be_bytes(head.as_chunks().0[number]);
-            let body;
-            (body, frames) = rest.split_at_checked(usize::try_from(field(0).checked_sub(8)?).ok()?)?;
+            let body_bytes = usize::try_from(field(0).checked_sub(8)?).ok()?;
+            let (body, later) = rest.split_at_checked(body_bytes)?;
+            frames = later;
             Some(Request { xid: field(1), op: field(2), body })
         })
     }

@@ -122,7 +122,10 @@ pub fn announce(has_detector: bool, standing: Option<&Standing>, out: &mut Vec<u
 
 /// The standing in the bytes after a notification.
 pub fn announced_standing(trailer: &[u8]) -> Option<Standing> {
-    Standing::decode(trailer.get(8..).filter(|_| has_feature(trailer, GUARD))?)
+    if !has_feature(trailer, GUARD) {
+        return None;
+    }
+    Standing::decode(trailer.get(8..)?)
 }
 
 /// Appends the payload of a frame.

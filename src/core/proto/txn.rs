@@ -342,7 +342,7 @@ pub struct LoggedTxn<'a> {
 
 impl<'a> LoggedTxn<'a> {
     pub fn encode_parts(out: &mut Vec<u8>, header: &TxnHeader, txn: &Txn<'_>, digest: Option<u64>) {
-        let digest = digest.filter(|_| !matches!(txn, Txn::Error { .. }));
+        let digest = if matches!(txn, Txn::Error { .. }) { None } else { digest };
         LoggedTxn::encode_head(out, header, txn.type_code());
         txn.encode_record(out);
         LoggedTxn::encode_digest(out, digest);

@@ -162,8 +162,9 @@ impl Detector {
             Event::Unfollow => self.monitor = None,
             Event::Received(from, heartbeat) => self.on_received(now, from, heartbeat, context, effects),
             Event::LinkReplied => {
-                let active = self.monitor.iter_mut().filter(|monitor| monitor.unanswered.is_some());
-                for monitor in active {
+                if let Some(monitor) = &mut self.monitor
+                    && monitor.unanswered.is_some()
+                {
                     monitor.on_reply(HeartbeatKind::Pong);
                 }
             }
@@ -187,7 +188,9 @@ impl Detector {
         effects.push(Effect::Send(about.leader, Heartbeat { kind: HeartbeatKind::Ping, about }));
         let Some(unanswered) = monitor.unanswered.map(|before| before + 1) else { return };
         monitor.unanswered = Some(unanswered);
-        effects.extend((unanswered == PROBE_FROM_PING).then_some(Effect::ProbeLink));
+        if unanswered == PROBE_FROM_PING {
+            effects.push(Effect::ProbeLink);
+        }
         if unanswered >= PROBE_FROM_PING {
             let others: Vec<ServerId> = view.voters().into_iter().filter(|id| *id != about.leader).collect();
             let is_reachable = |id: &ServerId| {
@@ -232,7 +235,9 @@ impl Detector {
                 self.adapt_timeout(now, about);
             }
             (HeartbeatKind::Pong | HeartbeatKind::PongDisabled, Some(monitor)) => {
-                monitor.reached.extend(monitor.unanswered.map(|unanswered| (from, unanswered)));
+                if let Some(unanswered) = monitor.unanswered {
+                    monitor.reached.insert(from, unanswered);
+                }
             }
             (HeartbeatKind::Suspect | HeartbeatKind::NotFollowing, Some(monitor)) => {
                 monitor.suspicions.insert(from, now.after_ms(SUSPICION_INTERVALS * self.interval_ms));
@@ -244,7 +249,9 @@ impl Detector {
             (HeartbeatKind::Replace, Some(_)) => self.leave(about, effects),
             (HeartbeatKind::Replace, None) => {
                 let is_about_me = leader == Some(self.my_id) && about == Leadership { leader: self.my_id, epoch };
-                effects.extend((is_about_me && view.is_voter(from)).then_some(Effect::Leave(self.my_id)));
+                if is_about_me && view.is_voter(from) {
+                    effects.push(Effect::Leave(self.my_id));
+                }
             }
             _ => {}
         }
@@ -278,8 +285,10 @@ impl Detector {
     fn leave(&mut self, about: Leadership, effects: &mut Vec<Effect>) {
         self.monitor = None;
         let longest_ms = (PINGS_PER_TIMEOUT << DOUBLINGS_MAX) * self.interval_ms;
-        for it in self.suspected.iter_mut().filter(|it| it.about == about) {
-            it.silent_ms_max = longest_ms;
+        if let Some(suspicion) = &mut self.suspected
+            && suspicion.about == about
+        {
+            suspicion.silent_ms_max = longest_ms;
         }
         effects.push(Effect::Broadcast(Heartbeat { kind: HeartbeatKind::Replace, about }));
         effects.push(Effect::Leave(about.leader));

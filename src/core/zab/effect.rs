@@ -249,7 +249,10 @@ pub(super) fn send_committed<'a>(
 ) {
     let transactions: Vec<(Zxid, Bytes)> = transactions.cloned().collect();
     if transactions.iter().map(|(_, payload)| payload.len()).sum::<usize>() <= INLINE_DIFF_BYTES_MAX {
-        return transactions.iter().for_each(|(zxid, payload)| quorum::put_committed(packets, *zxid, payload));
+        for (zxid, payload) in &transactions {
+            quorum::put_committed(packets, *zxid, payload);
+        }
+        return;
     }
     effects.push(Effect::Send(link, std::mem::take(packets).into()));
     effects.push(Effect::SendCommitted(link, transactions));

@@ -186,7 +186,9 @@ impl Guard {
         self.share_identity(election);
         self.note_positions(view);
         let problems = if is_tick { self.problems(now, view, is_looking) } else { self.verdict.problems.clone() };
-        effects.extend(self.new_verdict(problems).map(Effect::Report));
+        if let Some(verdict) = self.new_verdict(problems) {
+            effects.push(Effect::Report(verdict));
+        }
         let round = (is_looking && (begins || self.voting != voting_before)).then(|| self.new_round(!begins));
         // An intact server judges the votes of those in doubt, who may not know of its pending configuration.
         let judges_doubted = is_looking && view.pending().is_some() && self.identity.trust.is_trusted();
@@ -194,7 +196,9 @@ impl Guard {
         effects.extend(events.filter_map(|event| self.screen(event, judges_doubted)).map(Effect::Election));
         if self.saving.is_none() && !self.has_save_failed {
             self.saving = self.next_save(is_tick);
-            effects.extend(self.saving.clone().map(Effect::Save));
+            if let Some(save) = &self.saving {
+                effects.push(Effect::Save(save.clone()));
+            }
         }
         // A vote carries the standing too.
         if is_tick || is_new_peer || !begins && self.standing_for(self.me) != before {
@@ -247,7 +251,8 @@ impl Guard {
                     self.identity.trust = Trust::Diverged;
                 }
             }
-            Event::Saved { is_written } => match self.saving.take().filter(|_| is_written) {
+            Event::Saved { is_written } => match self.saving.take() {
+                _ if !is_written => self.has_save_failed = true,
                 Some(Save::Loss(_)) => self.had = Zxid::ZERO,
                 Some(Save::Identity(identity)) => self.saved.0 = identity,
                 Some(Save::Positions { positions, .. }) => self.saved.1 = positions,
@@ -267,7 +272,9 @@ impl Guard {
                 self.leader = None;
                 self.position = Position::UNKNOWN;
             }
-            election::Event::LinkUp(peer) => drop(self.heard.remove(peer)),
+            election::Event::LinkUp(peer) => {
+                self.heard.remove(peer);
+            }
             election::Event::Received { from, notification } => {
                 let heard = self.heard.entry(*from).or_default();
                 if notification.state == ServerState::Looking {
@@ -277,9 +284,12 @@ impl Guard {
                 heard.config = config.and_then(|text| QuorumVerifier::parse(text).ok()).map(Arc::new);
                 if heard.standing.is_none() {
                     // It may serve unseen, and its directory may return without an identity.
-                    let member = election.view().current().member(*from);
-                    self.positions.others.extend(member.map(|it| (it.id, Position::default())));
-                    self.unguarded.extend(Some(*from).filter(|from| election.view().is_voter(*from)));
+                    if let Some(member) = election.view().current().member(*from) {
+                        self.positions.others.insert(member.id, Position::default());
+                    }
+                    if election.view().is_voter(*from) {
+                        self.unguarded.insert(*from);
+                    }
                     self.has_met_member |= is_of_ensemble(notification.vote.zxid);
                 }
             }
@@ -309,7 +319,9 @@ impl Guard {
         }
         let serves = |it: &&Standing| it.leader.is_some() && it.ensemble.is_same(&self.identity.ensemble);
         for (id, heard) in self.heard.iter().filter(|(id, _)| view.current().member(**id).is_some()) {
-            self.positions.others.extend(heard.standing.as_ref().filter(serves).map(|it| (*id, it.committed)));
+            if let Some(standing) = heard.standing.as_ref().filter(serves) {
+                self.positions.others.insert(*id, standing.committed);
+            }
         }
     }
 
@@ -322,7 +334,9 @@ impl Guard {
 
     fn end_doubt(&mut self, election: &Election) {
         // A reconfiguration may replace all voters that have the id before this server serves beside them.
-        if let Some(id) = self.candidate_ids.get(&election.vote().leader).filter(|_| !self.identity.has_id()) {
+        if !self.identity.has_id()
+            && let Some(id) = self.candidate_ids.get(&election.vote().leader)
+        {
             self.identity.ensemble.merge(id);
         }
         self.has_caught_up = true;
@@ -339,7 +353,7 @@ impl Guard {
         let differs = |it: &&Arc<QuorumVerifier>| it.version() == own.version() && have_other_quorums(it, own);
         let other = |id| self.heard.get(&id)?.config.as_ref().filter(differs);
         let is_edited = self.identity.owner == Some(self.me) && own.voters().any(|id| other(id).is_some());
-        let former = self.identity.members.as_ref().filter(|_| is_edited);
+        let former = if is_edited { self.identity.members.as_ref() } else { None };
         Arc::clone(other(election.vote().leader).or(former).unwrap_or(own))
     }
 
@@ -444,7 +458,10 @@ impl Guard {
         let own = self.standing_for(self.me);
         let view = election.view();
         // The others record a server that announces their id. If a crash then left it new, it would count as wiped.
-        let Some((leader, process)) = own.leader.filter(|_| own.trust != Trust::New) else { return };
+        if own.trust == Trust::New {
+            return;
+        }
+        let Some((leader, process)) = own.leader else { return };
         self.identity.members = Some(self.acknowledging_members(election));
         let others = self.heard.iter().filter_map(|(id, heard)| Some((*id, heard.standing.as_ref()?)));
         let others = others.filter(|(_, other)| process != 0 && other.leader == own.leader);
@@ -486,15 +503,23 @@ impl Guard {
                     // This server has only one candidate.
                     avoided.clear();
                 }
-                avoided.extend((!may_lead).then_some((self.me, NEVER_MS)));
+                if !may_lead {
+                    avoided.insert(self.me, NEVER_MS);
+                }
                 (position.zxid.max(Zxid::ZERO), Some(floor))
             }
             Voting::Abstains => (IN_DOUBT_ZXID, None),
         };
         let look = election::Event::Look { last_zxid, current_epoch: position.epoch.0.into(), avoided };
-        let votes = self.heard.iter().filter(|_| repeats).filter_map(|(from, it)| Some((*from, it.vote.clone()?)));
-        let votes = votes.map(|(from, notification)| election::Event::Received { from, notification });
-        [election::Event::Floor(floor), look].into_iter().chain(votes).collect()
+        let mut events = vec![election::Event::Floor(floor), look];
+        if repeats {
+            for (from, heard) in &self.heard {
+                if let Some(vote) = &heard.vote {
+                    events.push(election::Event::Received { from: *from, notification: vote.clone() });
+                }
+            }
+        }
+        events
     }
 
     /// A loss and the identity are due at once. Positions wait for a tick, unless a member is new there, or has reached

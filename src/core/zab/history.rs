@@ -211,8 +211,11 @@ impl History {
     /// epoch has one leader and no gaps, so the learner has the last transaction that this history has of it, and the
     /// same ones before. Epoch 0 is that of standalone servers, and proves nothing.
     pub fn plan_across_epochs(&self, last: Zxid) -> Option<SyncPlan> {
+        if last.counter() == u32::MAX {
+            return None;
+        }
         let is_common = |end: &Zxid| self.base <= *end && *end < last && end.epoch() > 0 && end.counter() > 0;
-        let to = self.last_of(Epoch(last.epoch())).filter(is_common).filter(|_| last.counter() < u32::MAX)?;
+        let to = self.last_of(Epoch(last.epoch())).filter(is_common)?;
         Some(SyncPlan::Trunc { to, from: self.entries.partition_point(|(zxid, _)| *zxid <= to) })
     }
 

@@ -45,7 +45,10 @@ impl Identity {
 
     /// The configuration in which `me` last served, if the quorums of `now` differ without a reconfiguration.
     pub fn former_members(&self, me: ServerId, now: &QuorumVerifier) -> Option<&QuorumVerifier> {
-        let former = self.members.as_deref().filter(|_| self.owner == Some(me))?;
+        if self.owner != Some(me) {
+            return None;
+        }
+        let former = self.members.as_deref()?;
         (now.version() <= former.version() && have_other_quorums(now, former)).then_some(former)
     }
 

@@ -570,7 +570,8 @@ impl Leader {
     }
 
     pub fn propose(&mut self, now: Instant, proposals: &SharedProposals, out: &mut LeaderOutput) {
-        let (Some(first), Some(last)) = (proposals.spans.first(), proposals.spans.last()) else { return };
+        let Some(first) = proposals.spans.first() else { return };
+        let last = proposals.spans.last().unwrap_or(first);
         assert!(first.zxid.follows(self.last_proposed), "{} is proposed after {}", first.zxid, self.last_proposed);
         assert_eq!(
             [first.zxid.epoch(), last.zxid.epoch()],

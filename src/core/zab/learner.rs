@@ -498,7 +498,9 @@ impl Learner {
         {
             put(if planted::is(Bug::AckBeyondFlush) { self.logged } else { last });
         } else {
-            durable.for_each(put);
+            for zxid in durable {
+                put(zxid);
+            }
         }
         if !acks.is_empty() {
             out.effects.push(Effect::Send(self.link, acks.into()));
@@ -761,7 +763,7 @@ impl Learner {
     fn ack_epoch(&mut self, current: Option<Epoch>, out: &mut LearnerOutput) {
         let mut data = Vec::with_capacity(4);
         // A server in doubt must not count as one that has a history.
-        let current = current.filter(|_| !self.in_doubt);
+        let current = if self.in_doubt { None } else { current };
         data.put_int(current.map_or(-1, |epoch| epoch.0 as i32));
         self.send(&Packet::with(PacketKind::AckEpoch, self.logged, data), out);
         self.stage = Stage::AwaitsHistory;
@@ -950,7 +952,7 @@ impl Learner {
             let before = self.view.clone();
             self.view.follow(config.clone());
             // Apache's leader also sends a configuration that is only proposed. That takes effect with its transaction.
-            self.config = Some(config).filter(|_| !is_pending);
+            self.config = if is_pending { None } else { Some(config) };
             out.reconfigured |= before != self.view;
         }
         if planted::is(Bug::NewLeaderAckBeforeFlush) {

@@ -449,7 +449,9 @@ impl Links {
                 peer.relays = heartbeat::relays(trailer);
                 let standing = heartbeat::announced_standing(trailer);
                 peer.takes_standings = standing.is_some();
-                effects.extend(standing.map(|standing| Effect::ReceivedStanding(from, Box::new(standing))));
+                if let Some(standing) = standing {
+                    effects.push(Effect::ReceivedStanding(from, Box::new(standing)));
+                }
                 effects.push(Effect::Received { from, notification });
             }
             Err(error) => tracing::warn!(
@@ -631,7 +633,10 @@ impl Links {
 impl Peer {
     /// Writes the next waiting message, unless one is being written. `has_detector`: this server announces it.
     fn write_next(&mut self, has_detector: bool, effects: &mut Vec<Effect>) {
-        let Some(link) = self.link.filter(|_| !self.writing) else { return };
+        if self.writing {
+            return;
+        }
+        let Some(link) = self.link else { return };
         let mut bytes = Vec::new();
         let start = frame::begin(&mut bytes);
         if let Some(notification) = self.next.take() {
@@ -642,7 +647,9 @@ impl Peer {
             heartbeat.encode(&mut bytes);
         } else if let Some((learner, token)) = self.grants.pop_first() {
             heartbeat::encode_grant(learner, token, &mut bytes);
-        } else if let Some(standing) = self.standing.as_ref().filter(|_| self.is_standing_due) {
+        } else if self.is_standing_due
+            && let Some(standing) = &self.standing
+        {
             heartbeat::encode_standing(standing, &mut bytes);
             self.is_standing_due = false;
         } else {

@@ -392,7 +392,9 @@ impl Peer {
         }
         match event {
             Event::Durable(_) | Event::EpochsSaved if self.unconfigured > 0 => {
-                if let (Some(Event::Durable(held)), Event::Durable(zxid)) = (self.held.last_mut(), &event) {
+                if let Event::Durable(zxid) = &event
+                    && let Some(Event::Durable(held)) = self.held.last_mut()
+                {
                     *held = (*held).max(*zxid);
                 } else {
                     self.held.push(event);
@@ -641,7 +643,11 @@ impl Peer {
     /// quorum may commit transactions before this server's disk has them. If a snapshot contained those and were
     /// damaged later, the log here could not replace it. `None` also while the tree may differ from the leader's.
     pub fn safe(&self) -> Option<Zxid> {
-        self.state().filter(|_| self.integrity.may_snapshot()).map(|(_, committed)| committed.min(self.durable))
+        if !self.integrity.may_snapshot() {
+            return None;
+        }
+        let (_, committed) = self.state()?;
+        Some(committed.min(self.durable))
     }
 
     /// The newest state, and the last transaction that a snapshot of it may contain. `None` while no clients are
@@ -649,7 +655,11 @@ impl Peer {
     /// ensemble, and knows that all are committed, returns its state too.
     pub fn safe_state(&self) -> Option<(&DataTree, Zxid)> {
         let is_known = self.mode().is_some() || self.has_left() && self.has_all_committed();
-        self.state().zip(self.safe()).filter(|_| is_known).map(|((data_tree, _), safe)| (data_tree, safe))
+        if !is_known {
+            return None;
+        }
+        let (data_tree, _) = self.state()?;
+        Some((data_tree, self.safe()?))
     }
 
     /// Number of local sessions.
@@ -792,7 +802,9 @@ impl Peer {
         }
         pipeline.write(now, wall, request);
         let is_accepted = || pipeline.head().tree().get(tree::CONFIG).is_some_and(|node| node.meta().mzxid == zxid);
-        if let Some(config) = next.filter(|_| is_accepted()) {
+        if let Some(config) = next
+            && is_accepted()
+        {
             leader.reconfigure(config);
             let view = leader.view().clone();
             self.configure(view);
@@ -803,8 +815,11 @@ impl Peer {
 
     /// Closes the connection of a client whose request this leader can neither order nor keep.
     fn turn_away(&mut self, ask: &OrderingRequest) {
-        let client = ask.cnxn().filter(|cnxn| !cnxn.is_learner());
-        self.output.answers.extend(client.map(OrderingReply::Undecided));
+        if let Some(cnxn) = ask.cnxn()
+            && !cnxn.is_learner()
+        {
+            self.output.answers.push(OrderingReply::Undecided(cnxn));
+        }
     }
 
     /// Puts configurations in force.

@@ -218,8 +218,12 @@ fn a_leader_that_is_silent_in_either_direction_is_replaced() {
         for (is_deaf, is_mute) in [(true, true), (true, false), (false, true)] {
             let mut ensemble = Ensemble::new(leader, None);
             for other in 1..=leader + 1 {
-                ensemble.cuts.extend(is_deaf.then_some((other, leader)));
-                ensemble.cuts.extend(is_mute.then_some((leader, other)));
+                if is_deaf {
+                    ensemble.cuts.insert((other, leader));
+                }
+                if is_mute {
+                    ensemble.cuts.insert((leader, other));
+                }
             }
             ensemble.run(TIMEOUT_MS - 2 * STEP_MS);
             assert_eq!(ensemble.departures(), 0);

@@ -44,8 +44,11 @@ pub fn decode_request(packet: &Packet) -> Option<Vec<(SessionId, i32)>> {
 }
 
 fn encoded_touches(packet: &Packet) -> Option<&[u8]> {
-    let data = packet.data.as_deref().filter(|_| packet.kind == PacketKind::Revalidate)?;
-    data.strip_prefix(&HEAD.encode()[..])
+    revalidate_data(packet)?.strip_prefix(&HEAD.encode()[..])
+}
+
+fn revalidate_data(packet: &Packet) -> Option<&[u8]> {
+    if packet.kind == PacketKind::Revalidate { packet.data.as_deref() } else { None }
 }
 
 pub fn reply(is_granted: bool) -> Packet {
@@ -54,7 +57,6 @@ pub fn reply(is_granted: bool) -> Packet {
 
 /// Whether a reply is a grant. `None` for any other packet of a leader.
 pub fn decode_reply(packet: &Packet) -> Option<bool> {
-    let data = packet.data.as_deref().filter(|_| packet.kind == PacketKind::Revalidate)?;
-    let (session, valid) = decode_revalidated(data).ok()?;
+    let (session, valid) = decode_revalidated(revalidate_data(packet)?).ok()?;
     (session == SessionId::NONE).then_some(valid)
 }

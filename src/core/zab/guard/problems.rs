@@ -35,7 +35,9 @@ struct Rival {
 impl Sighting {
     pub(super) fn note(&mut self, now: Instant, standing: &Standing, leader: Option<ServerId>) {
         let Sighting { at, processes: [last, earlier], returned, rival } = self;
-        *returned = if standing.process == *earlier { Some(now) } else { *returned };
+        if standing.process == *earlier {
+            *returned = Some(now);
+        }
         if standing.process != *last {
             *earlier = std::mem::replace(last, standing.process);
             *rival = None;
@@ -80,7 +82,11 @@ impl Guard {
                 true => Some(Problem::Diverged(if rank(it) < rank(&own) { id } else { self.me })),
                 false => (it.trust == Trust::Diverged).then_some(Problem::Diverged(id)),
             };
-            problems.extend(problem.filter(|problem| !problems.contains(problem)));
+            if let Some(problem) = problem
+                && !problems.contains(&problem)
+            {
+                problems.push(problem);
+            }
         }
         if is_looking && now.since_ms(self.look.1) >= TICK_MS {
             problems.extend(self.waits(view, &own).into_iter().map(Problem::Waits));

@@ -76,8 +76,14 @@ impl Poll<'_> {
         let has_voter = self.candidates().any(|(id, it)| id != self.me && it.has_voted);
         let is_settled =
             self.are_all_present() && (has_voter || self.former.is_some_and(|it| it.member(self.me).is_none()));
-        let own = self.configs().filter(|_| !self.present[&self.me].is_intact);
-        own.chain(self.former.filter(|_| !is_settled)).flat_map(|config| self.absent_of(config)).collect()
+        let mut awaited = BTreeSet::new();
+        if !self.present[&self.me].is_intact {
+            awaited.extend(self.configs().flat_map(|config| self.absent_of(config)));
+        }
+        if !is_settled && let Some(former) = self.former {
+            awaited.extend(self.absent_of(former));
+        }
+        awaited
     }
 
     /// The absent voters of `config`, if one of its quorums has no present server that is intact or a stranger.

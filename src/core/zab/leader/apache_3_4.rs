@@ -18,9 +18,10 @@ impl Leader {
     pub(super) fn note_release(&mut self, sid: ServerId, is_3_4: bool) {
         if is_3_4 {
             tracing::info!("Server {sid} runs Apache 3.4, so newer requests fail with Unimplemented");
+            self.apache.of_3_4.insert(sid);
+        } else {
+            self.apache.of_3_4.remove(&sid);
         }
-        self.apache.of_3_4.remove(&sid);
-        self.apache.of_3_4.extend(is_3_4.then_some(sid));
     }
 
     /// Forgets the servers that are neither participants nor connected. An observer's successor may connect to an

@@ -86,7 +86,7 @@ impl Leader {
 
     /// The digest that a learner must have, if a quorum has it.
     pub(super) fn right_tree(&mut self, link: LearnerLinkId) -> Option<TreeDigest> {
-        self.learner(link).tree.filter(|_| self.has_confirmed_tree())
+        if self.has_confirmed_tree() { self.learner(link).tree } else { None }
     }
 
     /// Disconnects the learners that serve another tree than a quorum has. They get its digest when they return.

@@ -47,7 +47,8 @@ impl Leader {
             let problem = Problem::DuplicateId(sid);
             tracing::error!("{problem} {}", problem.remedy());
         }
-        (claims.current, claims.replaced) = (process, claims.current);
+        claims.replaced = claims.current;
+        claims.current = process;
         Ok(())
     }
 }

@@ -86,9 +86,11 @@ impl Leader {
         for _ in 0..count {
             send(link, &lease::reply(true), out);
         }
-        out.effects.extend(last.map(|token| Effect::SendGrant(learner.sid, token)));
-        out.effects
-            .extend(last.filter(|_| learner.pings.is_lagging()).map(|token| Effect::RelayGrant(learner.sid, token)));
+        let Some(token) = last else { return };
+        out.effects.push(Effect::SendGrant(learner.sid, token));
+        if learner.pings.is_lagging() {
+            out.effects.push(Effect::RelayGrant(learner.sid, token));
+        }
     }
 
     fn next_requesters(&mut self) -> &mut Requesters {

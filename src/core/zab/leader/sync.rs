@@ -89,7 +89,7 @@ impl Leader {
         let given = if keeps_all { last } else { newest };
         self.learner(link).given = given;
         let tree = TreeDigest { zxid: past.visible, digest: past.digest };
-        self.learner(link).tree = Some(tree).filter(|tree| tree.zxid == newest);
+        self.learner(link).tree = (tree.zxid == newest).then_some(tree);
         // TRUNC or SNAP removes uncommitted transactions that the learner acknowledged on an earlier connection. They
         // count again once it acknowledges them again.
         if let Some(acked) = self.acked.get_mut(&sid) {

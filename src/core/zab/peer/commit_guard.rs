@@ -73,8 +73,9 @@ impl Peer {
     }
 
     pub(super) fn tell_if_caught_up(&mut self) {
-        let caught_up = self.guard.catching_up.take_if(|(_, end)| *end <= self.durable);
-        self.output.effects.extend(caught_up.map(|(zxid, _)| Effect::CaughtUp(zxid)));
+        if let Some((zxid, _)) = self.guard.catching_up.take_if(|(_, end)| *end <= self.durable) {
+            self.output.effects.push(Effect::CaughtUp(zxid));
+        }
     }
 
     /// Must precede the end of a role, which applies uncommitted transactions.

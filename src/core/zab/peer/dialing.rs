@@ -40,7 +40,7 @@ impl Peer {
         let port = if server == leader { MasterPort::Quorum } else { MasterPort::ObserverMaster };
         let Redials { count, silent_ms, gap_of } = self.redials;
         let silent_ms = silent_ms + learner.silent_ms(now);
-        let pause_ms = port.retry_pauses_ms().get(count).copied().filter(|_| silent_ms < SILENT_MS_MAX);
+        let pause_ms = if silent_ms < SILENT_MS_MAX { port.retry_pauses_ms().get(count).copied() } else { None };
         let is_expected_back = self.succession.expects_back(now, leader);
         self.integrity.set_gap_of(gap_of);
         if pause_ms.is_none() && port == MasterPort::Quorum && !is_expected_back {

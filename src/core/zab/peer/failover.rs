@@ -57,7 +57,9 @@ impl Peer {
         if self.held_until.take().is_some() {
             tracing::info!("Closing the connections of all clients: {why}");
             self.output.effects.push(Effect::Unserve);
-            self.replica_mut().into_iter().for_each(Replica::drop_clients);
+            if let Some(replica) = self.replica_mut() {
+                replica.drop_clients();
+            }
         }
     }
 

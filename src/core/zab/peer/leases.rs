@@ -100,7 +100,10 @@ impl Peer {
         }
         let is_observer = |link| observers.as_ref().is_some_and(|observers| observers.serves(link).is_some());
         if link != learner.link() {
-            let Some(touches) = lease::decode_request(packet).filter(|_| is_observer(link)) else { return false };
+            if !is_observer(link) {
+                return false;
+            }
+            let Some(touches) = lease::decode_request(packet) else { return false };
             replica.relay_touches(touches);
             let (count, last) = renewals.next.observers.entry(link).or_default();
             *count += 1;
@@ -141,7 +144,9 @@ impl Peer {
         let Role::Following(following) = &mut self.role else { return };
         let Following { learner, master, observers, renewals, .. } = following.as_mut();
         let Some(replied) = renewals.in_flight.pop_front() else { return };
-        self.output.effects.extend(replied.is_probe.then_some(Effect::LeaderReplied));
+        if replied.is_probe {
+            self.output.effects.push(Effect::LeaderReplied);
+        }
         let grantor = if is_granted { Grantor::Quorum } else { legacy_grantor(learner, *master, &self.settings) };
         let is_lagging = renewals.overtaken > 0 && self.at.0.since_ms(renewals.overtaken_since) >= LAG_MS;
         for (shard, at) in replied.requested {
@@ -158,7 +163,9 @@ impl Peer {
                 renewals.next.observers.entry(link).or_insert((0, last)).0 += count;
             } else {
                 self.output.effects.extend((0..count).map(|_| Effect::packet(link, &lease::reply(is_granted))));
-                self.output.effects.extend(last.filter(|_| is_granted).map(|token| Effect::SendGrant(observer, token)));
+                if is_granted && let Some(token) = last {
+                    self.output.effects.push(Effect::SendGrant(observer, token));
+                }
             }
         }
     }

@@ -87,7 +87,7 @@ impl Peer {
                 leader.transfer_leadership(&transfer, &mut out);
                 self.output.effects.append(&mut out.effects);
                 let why = format!("{why}, and server {} leads", transfer.successor);
-                self.succession.transfer_sent(Some(transfer).filter(|_| self.leaving.is_none()));
+                self.succession.transfer_sent(self.leaving.is_none().then_some(transfer));
                 self.end_role(&why);
             }
             None if leader.may_transfer_leadership() && !late => {}

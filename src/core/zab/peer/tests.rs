@@ -478,7 +478,7 @@ impl Cluster {
     fn show(&mut self, id: i64, batch: CommitBatch) {
         let server = self.server(id);
         for commit in batch.results.iter() {
-            if let (Some(_), SessionChange::Closed(..)) = (commit.to, *commit.session) {
+            if commit.to.is_some() && matches!(commit.session, SessionChange::Closed(..)) {
                 server.closed.push(*commit.session);
             }
             match (commit.to, *commit.session) {
@@ -601,7 +601,9 @@ impl Cluster {
             let (heard, late): (BTreeSet<ServerId>, BTreeSet<ServerId>) =
                 voters.iter().partition(|voter| !self.votes_are_late || [id, elected].contains(&voter.0));
             self.event(id, Event::Elected(ServerId(elected), if id == elected { voters.clone() } else { heard }));
-            let late = late.into_iter().filter(|_| id != elected);
+            if id == elected {
+                continue;
+            }
             for voter in late {
                 self.event(id, Event::VoterLooking(voter, None, BTreeSet::new()));
             }
@@ -710,7 +712,9 @@ impl Cluster {
         if is_strange && Features::decode(packet.data.as_deref()).is_some() {
             packet.data = None;
         }
-        if let (PacketKind::Revalidate, Some(data), Some(ms)) = (packet.kind, &packet.data, self.revalidated_ms)
+        if packet.kind == PacketKind::Revalidate
+            && let Some(data) = &packet.data
+            && let Some(ms) = self.revalidated_ms
             && data.len() >= 12
             && data[..8] != [0; 8]
         {
@@ -803,7 +807,10 @@ impl Cluster {
 fn outcome(op: OpCode, reply: Reply<'_>) -> Outcome<'static> {
     let of_part = |part: OpResult<'_>| {
         let mut r = Reader::new(part.body);
-        let Some(op) = part.op.filter(|_| part.err == 0) else { return Outcome::Failed(part.err) };
+        if part.err != 0 {
+            return Outcome::Failed(part.err);
+        }
+        let Some(op) = part.op else { return Outcome::Failed(part.err) };
         match op {
             OpCode::Create | OpCode::Create2 | OpCode::CreateTtl => {
                 let path = r.required_string().unwrap().into_owned().into();

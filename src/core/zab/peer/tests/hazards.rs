@@ -780,7 +780,8 @@ fn a_server_that_cannot_truncate_gets_a_snapshot() {
     let zxid = data_tree.tree().zxid().next();
     let header = TxnHeader { session: SessionId(1), cxid: 1, zxid, time: WallMs(1) };
     data_tree.apply(&header, &Txn::Error { err: -1 });
-    (c.server(1).disk.base, c.server(1).disk.log) = (data_tree, Vec::new());
+    c.server(1).disk.base = data_tree;
+    c.server(1).disk.log = Vec::new();
     c.start(1);
     c.run(20);
     assert!(c.servers[&1].disk.was_set_aside);

@@ -75,7 +75,9 @@ fn a_late_write_is_refused_after_a_failover() {
         for has_heard in [true, false] {
             let mut c = three();
             let session = c.open_session(old);
-            c.cut.extend((!has_heard).then_some((3, old)));
+            if !has_heard {
+                c.cut.insert((3, old));
+            }
             move_to(&mut c, new, session);
             c.kill(3);
             c.cut.clear();
