@@ -1,9 +1,17 @@
 //! Bugs that can be switched on for tests. A test of the simulator plants each one and checks that the simulator finds
 //! it.
 //!
-//! The code asks [`is`] at each place with a planted bug. Without the feature `sim`, that is a constant `false`, and
-//! `plant` does not exist. With it, `is` reads one byte, which only tests set. Copies of the state machines with bugs
-//! would not be the shipped code.
+//! The code states the real rule first. A statement of its own then calls [`is`], and overrides the result:
+//!
+//! ```text
+//! let mut has_quorum = self.view.contains_quorum(acked);
+//! if planted::is(Bug::NextEpochAlone) {
+//!     has_quorum = true;
+//! }
+//! ```
+//!
+//! Without the feature `sim`, `is` is a constant `false`, and `plant` does not exist. With it, `is` reads one byte,
+//! which only tests set. Copies of the state machines with bugs would not be the shipped code.
 
 /// Whether this build has test hooks.
 pub const HAS_TEST_HOOKS: bool = cfg!(feature = "sim");

@@ -34,8 +34,19 @@ impl BindFailures {
     /// The kernel has refused this address. Returns whether the server must end.
     pub fn failed(&mut self, address: &HostPort) -> bool {
         self.usable.remove(address);
-        self.failures += u32::from(self.usable.is_empty() || planted::is(Bug::LearnerPortNeedsAllAddresses));
-        let failures_max = if planted::is(Bug::LearnerPortTriedOnce) { 1 } else { FAILURES_MAX };
-        self.failures >= failures_max && !planted::is(Bug::LearnerPortTriedForEver)
+        let mut has_failed = self.usable.is_empty();
+        if planted::is(Bug::LearnerPortNeedsAllAddresses) {
+            has_failed = true;
+        }
+        self.failures += u32::from(has_failed);
+        let mut must_exit = self.failures >= FAILURES_MAX;
+        if planted::is(Bug::LearnerPortTriedOnce) {
+            must_exit = self.failures >= 1;
+        }
+
+        if planted::is(Bug::LearnerPortTriedForEver) {
+            must_exit = false;
+        }
+        must_exit
     }
 }

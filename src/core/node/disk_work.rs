@@ -145,22 +145,7 @@ impl DiskWork {
     pub fn next(&mut self, done: Result<StepResult, Failure>) -> Step {
         match (std::mem::replace(self, DiskWork::Over), done) {
             (DiskWork::Saving { .. }, Ok(StepResult::Written)) => Step::Emit(Event::EpochsSaved),
-            (DiskWork::Saving { .. }, Err(_)) if planted::is(Bug::EpochsLostOnFullDisk) => {
-                Step::Emit(Event::EpochsSaved)
-            }
-            (DiskWork::Saving { epochs, is_full }, Err(error)) if error.is_full => {
-                if !is_full {
-                    tracing::error!(
-                        "The epochs cannot be saved: {error}. Until there is room, this server neither leads nor follows. \
-                         Trying again every second"
-                    );
-                }
-                *self = DiskWork::Saving { epochs, is_full: true };
-                Step::SaveEpochsLater(epochs, FULL_PAUSE_MS)
-            }
-            (DiskWork::Saving { epochs, .. }, Err(error)) => {
-                Step::Fail(format!("the epochs {epochs:?} could not be saved: {error}"))
-            }
+            (DiskWork::Saving { epochs, is_full }, Err(error)) => self.on_save_failed(epochs, is_full, &error),
             (DiskWork::Cutting { is_rolled_back: true, .. }, Ok(StepResult::Cut(true))) => Step::Emit(Event::Truncated),
             (DiskWork::Cutting { zxid, digests, .. }, Ok(StepResult::Cut(is_cut))) => {
                 let until = (!is_cut).then_some(zxid);
@@ -217,6 +202,24 @@ impl DiskWork {
             }
             (work, done) => unreachable!("{work:?} does not lead to {done:?}"),
         }
+    }
+
+    /// `was_full`: an earlier attempt has found the disk full.
+    fn on_save_failed(&mut self, epochs: Epochs, was_full: bool, error: &Failure) -> Step {
+        if planted::is(Bug::EpochsLostOnFullDisk) {
+            return Step::Emit(Event::EpochsSaved);
+        }
+        if !error.is_full {
+            return Step::Fail(format!("the epochs {epochs:?} could not be saved: {error}"));
+        }
+        if !was_full {
+            tracing::error!(
+                "The epochs cannot be saved: {error}. Until there is room, this server neither leads nor follows. \
+                 Trying again every second"
+            );
+        }
+        *self = DiskWork::Saving { epochs, is_full: true };
+        Step::SaveEpochsLater(epochs, FULL_PAUSE_MS)
     }
 
     /// Moves unusable files to another directory. The server starts empty, and does not vote until it has a leader's

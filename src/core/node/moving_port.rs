@@ -74,8 +74,11 @@ impl MovingPort {
 
     /// Whether the driver should still open this address. If not, its attempt ends here.
     pub fn is_due(&mut self, address: &HostPort) -> bool {
-        let is_needed = self.wanted.contains(address) || self.gave_way.contains(address);
-        let is_due = is_needed || planted::is(Bug::OldPortOpened);
+        let mut is_due = self.wanted.contains(address) || self.gave_way.contains(address);
+        if planted::is(Bug::OldPortOpened) {
+            is_due = true;
+        }
+
         if !is_due {
             self.opening.remove(address);
         }

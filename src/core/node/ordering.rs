@@ -444,7 +444,11 @@ impl OrderingState {
             }
         }
         let lacks_room = is_stalled || (!has_ample_room && self.lacks_room_for(&ask));
-        let is_behind = self.held.is_behind(&ask) && !planted::is(Bug::HeldOvertaken);
+        let mut is_behind = self.held.is_behind(&ask);
+        if planted::is(Bug::HeldOvertaken) {
+            is_behind = false;
+        }
+
         if cnxn_of(&ask).is_some() && (lacks_room || is_behind) {
             self.wants_larger_segment |= self.oversized_bytes(&ask).is_some();
             return self.held.push(now, ask);
@@ -618,10 +622,13 @@ impl OrderingState {
     /// returns them.
     pub fn commit(&mut self, now: Instant, wall: WallMs, durable: Zxid) -> Option<CommitBatch> {
         match &mut self.engine {
-            Engine::Standalone(pipeline) if planted::is(Bug::StandaloneAckBeforeFlush) => {
-                pipeline.commit(self.log.last_zxid())
+            Engine::Standalone(pipeline) => {
+                let mut committed = durable;
+                if planted::is(Bug::StandaloneAckBeforeFlush) {
+                    committed = self.log.last_zxid();
+                }
+                pipeline.commit(committed)
             }
-            Engine::Standalone(pipeline) => pipeline.commit(durable),
             Engine::Ensemble(peer) => {
                 peer.handle(now, wall, Event::Durable(durable));
                 None

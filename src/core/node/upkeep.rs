@@ -433,19 +433,26 @@ impl Upkeep {
         {
             self.snapshot = Snapshot::Waiting(Box::new(self.source_of(data_tree)), serving_changes, logged);
         }
+        let Snapshot::Waiting(source, since, _) = &self.snapshot else { return None };
+        let mut is_abandoned = *since != serving_changes;
+        if planted::is(Bug::LostLeadersSnapshot) {
+            is_abandoned = false;
+        }
+        if is_abandoned {
+            self.snapshot = Snapshot::None;
+            return None;
+        }
+        let mut is_safe = state.is_some_and(|(_, safe)| safe >= source.tree.zxid());
+        if planted::is(Bug::SnapshotBeforeSafe) {
+            is_safe = true;
+        }
         match std::mem::replace(&mut self.snapshot, Snapshot::None) {
-            Snapshot::Waiting(_, since, _) if since != serving_changes && !planted::is(Bug::LostLeadersSnapshot) => {
-                None
-            }
-            Snapshot::Waiting(source, _, logged)
-                if state.is_some_and(|(_, safe)| safe >= source.tree.zxid())
-                    || planted::is(Bug::SnapshotBeforeSafe) =>
-            {
+            Snapshot::Waiting(source, _, logged) if is_safe => {
                 self.snapshot = Snapshot::Writing(logged);
                 Some(*source)
             }
-            other => {
-                self.snapshot = other;
+            waiting => {
+                self.snapshot = waiting;
                 None
             }
         }
@@ -642,9 +649,13 @@ fn complete_after(filled: &[SealedSegment], end: Zxid, last: Zxid) -> Zxid {
 fn take_covered(filled: &mut VecDeque<SealedSegment>, zxid: Zxid, flushing: Option<u64>) -> Vec<SealedSegment> {
     let is_covered = |segment: &&SealedSegment| {
         let is_durable = flushing.is_none_or(|flushing| segment.sequence < flushing);
-        segment.last <= zxid && is_durable || planted::is(Bug::SegmentsReleasedTooEarly)
+        segment.last <= zxid && is_durable
     };
-    let covered = filled.iter().take_while(is_covered).count();
+    let mut covered = filled.iter().take_while(is_covered).count();
+    if planted::is(Bug::SegmentsReleasedTooEarly) {
+        covered = filled.len();
+    }
+
     filled.drain(..covered).collect()
 }
 

@@ -616,8 +616,11 @@ impl Election {
         } else {
             false
         };
-        if !planted::is(Bug::StaleVoteKept) || !looking.received.contains_key(&from) {
-            looking.received.insert(from, ballot);
+        let previous = looking.received.insert(from, ballot);
+        if planted::is(Bug::StaleVoteKept)
+            && let Some(previous) = previous
+        {
+            looking.received.insert(from, previous);
         }
         if news {
             looking.decision = None;

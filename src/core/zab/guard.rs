@@ -212,8 +212,11 @@ impl Guard {
             Event::Election(election::Event::Look { last_zxid, current_epoch, avoided }) => {
                 let position = Position { epoch: Epoch(current_epoch as u32), zxid: last_zxid };
                 // A leader gives an empty server its epoch only after all that it may have acknowledged.
-                let began_empty = self.identity.trust == Trust::New && self.positions.own.zxid == Zxid::ZERO;
-                if (began_empty || planted::is(Bug::DoubtEndsWithEpoch)) && position.epoch > self.position.epoch {
+                let mut began_empty = self.identity.trust == Trust::New && self.positions.own.zxid == Zxid::ZERO;
+                if planted::is(Bug::DoubtEndsWithEpoch) {
+                    began_empty = true;
+                }
+                if began_empty && position.epoch > self.position.epoch {
                     self.end_doubt(election);
                 }
                 if last_zxid == IN_DOUBT_ZXID && self.identity.trust.is_trusted() {
@@ -312,7 +315,11 @@ impl Guard {
 
     /// Records the members that serve this ensemble, or may have served it.
     fn note_positions(&mut self, view: &QuorumView) {
-        if self.may_lack_records() && !planted::is(Bug::MembersForgotten) {
+        let mut may_lack_records = self.may_lack_records();
+        if planted::is(Bug::MembersForgotten) {
+            may_lack_records = false;
+        }
+        if may_lack_records {
             for member in view.current().members().filter(|it| it.id != self.me) {
                 self.positions.others.entry(member.id).or_default();
             }
@@ -399,23 +406,29 @@ impl Guard {
         let has_id = voters().any(|(_, it, is_intact)| *is_intact && it.ensemble.is_bound);
         let present = all.iter().map(|&(id, ref it, is_intact)| {
             let vote = self.heard.get(&id).and_then(|heard| heard.vote.as_ref());
+            let mut is_stranger =
+                it.trust == Trust::New && it.position.zxid >= Zxid::ZERO && self.is_unseen(id, view, is_asked);
+            if planted::is(Bug::FirstStartCountsAsWipe) {
+                is_stranger = false;
+            }
             let present = Present {
                 is_intact,
-                is_stranger: it.trust == Trust::New
-                    && it.position.zxid >= Zxid::ZERO
-                    && self.is_unseen(id, view, is_asked)
-                    && !planted::is(Bug::FirstStartCountsAsWipe),
+                is_stranger,
                 may_lead: it.position.zxid >= Zxid::ZERO && (is_intact || !has_id || !it.ensemble.numbers.is_empty()),
                 has_voted: is_intact && vote.is_some_and(|it| it.vote.zxid >= Zxid::ZERO),
                 position: if it.position.zxid < Zxid::ZERO { Position::default() } else { it.position },
             };
             (id, present)
         });
-        let is_checked = !planted::is(Bug::EditedMembersTrusted);
+        let mut former = self.identity.former_members(self.me, view.current());
+        if planted::is(Bug::EditedMembersTrusted) {
+            former = None;
+        }
+
         Poll {
             me: self.me,
             view,
-            former: self.identity.former_members(self.me, view.current()).filter(|_| is_checked),
+            former,
             present: present.collect(),
             is_asked,
             has_conflict: voters().any(|(_, one, _)| voters().any(|(_, other, _)| conflict(one, other))),
@@ -478,9 +491,11 @@ impl Guard {
         }
         let may_draw = leader == self.me && !self.unguarded.iter().any(|id| view.is_voter(*id));
         if ensemble.numbers.is_empty() && may_draw && is_quorum(&|_| true) {
-            let is_bound = planted::is(Bug::IdBoundWithoutQuorum);
             let origin = election.vote().zxid.max(Zxid::ZERO);
-            *ensemble = EnsembleId { numbers: BTreeSet::from([self.process]), is_bound, origin };
+            *ensemble = EnsembleId { numbers: BTreeSet::from([self.process]), is_bound: false, origin };
+            if planted::is(Bug::IdBoundWithoutQuorum) {
+                ensemble.is_bound = true;
+            }
         }
         ensemble.is_bound |= ensemble.numbers.iter().any(|number| is_quorum(&|it| it.numbers.contains(number)));
     }

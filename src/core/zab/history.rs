@@ -144,7 +144,11 @@ impl History {
     /// Adds the next transaction and drops none until [`History::trim`], so that observers can first get all that was
     /// added. If there is a gap before it, older transactions are useless and are dropped at once.
     pub fn add(&mut self, zxid: Zxid, payload: Bytes) {
-        if !zxid.follows(self.newest()) && !planted::is(Bug::HoleInHistory) {
+        let mut has_gap = !zxid.follows(self.newest());
+        if planted::is(Bug::HoleInHistory) {
+            has_gap = false;
+        }
+        if has_gap {
             *self = History::new(Zxid(zxid.0 - 1), self.limits);
         }
         let before = self.newest();
@@ -222,7 +226,11 @@ impl History {
     /// Whether `last` is part of this history, and `log` has all that follows it, within the size limit.
     fn is_stored(&self, log: StoredLog, last: Zxid) -> bool {
         let is_there = last >= log.after && self.base <= log.durable;
-        let known = self.knows(last) || planted::is(Bug::StoredDiffUnchecked);
+        let mut known = self.knows(last);
+        if planted::is(Bug::StoredDiffUnchecked) {
+            known = true;
+        }
+
         is_there && known && log.bytes_max.is_none_or(|bytes_max| self.bytes_after(last) <= bytes_max)
     }
 

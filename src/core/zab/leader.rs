@@ -270,12 +270,16 @@ impl Leader {
         now: Instant,
         out: &mut LeaderOutput,
     ) -> Leader {
+        let mut epoch = epochs.accepted.next();
+        if planted::is(Bug::EpochReused) {
+            epoch = epochs.accepted;
+        }
         let mut leader = Leader {
             settings,
             view,
             epochs,
             started_with: (epochs.current, last),
-            epoch: if planted::is(Bug::EpochReused) { epochs.accepted } else { epochs.accepted.next() },
+            epoch,
             phase: Phase::Discovery { heard: BTreeSet::from([settings.id]) },
             deadline: now.after_ms(settings.init_ms()),
             alone_until: None,
@@ -691,7 +695,11 @@ impl Leader {
     /// Whether the promises of a server count. Those of an observer count for a pending configuration that gives it a
     /// vote: it keeps them when it becomes a participant. Without it, such a configuration might have no quorum.
     fn counts(&self, sid: ServerId, observer: bool) -> bool {
-        let gets_vote = !self.view.current().is_voter(sid) && !planted::is(Bug::PromotedObserverIgnored);
+        let mut gets_vote = !self.view.current().is_voter(sid);
+        if planted::is(Bug::PromotedObserverIgnored) {
+            gets_vote = false;
+        }
+
         self.view.is_voter(sid) && (!observer || gets_vote)
     }
 
@@ -701,7 +709,11 @@ impl Leader {
             // `collect` would sort them in a list first.
             let mut holders = BTreeSet::new();
             holders.extend(self.holders(zxid));
-            is_quorum(&holders) || planted::is(Bug::CommitWithoutQuorum)
+            let mut has_quorum = is_quorum(&holders);
+            if planted::is(Bug::CommitWithoutQuorum) {
+                has_quorum = true;
+            }
+            has_quorum
         };
         let later = |agreed, acked: &Zxid| if *acked > agreed && has_quorum(*acked) { *acked } else { agreed };
         self.acked.values().fold(self.committed, later)
@@ -748,9 +760,14 @@ impl Leader {
     /// The transaction after which some learner gets something else than the others: an answer, or its first commit.
     fn next_break(&self) -> Option<Zxid> {
         let answers = self.learners.values().filter_map(|learner| learner.answers.front()).map(|(due, _)| due.behind);
-        let answers = answers.filter(|_| !planted::is(Bug::RepliesAfterBatch));
+
         let given = self.learners.values().map(|learner| learner.given);
-        answers.chain(given).filter(|zxid| *zxid > self.committed).min()
+        let is_ahead = |zxid: &Zxid| *zxid > self.committed;
+        let mut next = answers.chain(given.clone()).filter(is_ahead).min();
+        if planted::is(Bug::RepliesAfterBatch) {
+            next = given.filter(is_ahead).min();
+        }
+        next
     }
 
     /// Sends learners the last commits, and the answers that belong after them. A quorum has the transactions up to
@@ -901,7 +918,11 @@ impl Leader {
         self.is_tick = !self.is_tick;
         if self.is_tick && self.phase == Phase::Broadcast {
             let heard = self.heard();
-            if !self.view.contains_quorum(&heard) && !planted::is(Bug::LonelyLeaderStays) {
+            let mut has_quorum = self.view.contains_quorum(&heard);
+            if planted::is(Bug::LonelyLeaderStays) {
+                has_quorum = true;
+            }
+            if !has_quorum {
                 out.failed = Some(format!("not sufficient followers synced, only synced with sids: {heard:?}"));
             }
         }
@@ -1022,7 +1043,11 @@ impl Leader {
 
 impl Learner {
     fn wants(&self) -> CommitStyle {
-        let in_batches = self.knows_batches && self.stage == Stage::Serving || planted::is(Bug::OneCommitForApache);
+        let mut in_batches = self.knows_batches && self.stage == Stage::Serving;
+        if planted::is(Bug::OneCommitForApache) {
+            in_batches = true;
+        }
+
         match self.observer {
             true => CommitStyle::Informs,
             false if in_batches => CommitStyle::Whole,
@@ -1032,10 +1057,11 @@ impl Learner {
 
     /// Whether the learner gets proposals and commits: from the moment at which its synchronisation was put together.
     fn is_forwarded_to(&self) -> bool {
+        let mut is_forwarded_to = matches!(self.stage, Stage::Syncing | Stage::Synced | Stage::Serving);
         if planted::is(Bug::ProposalsForwardedLate) {
-            return matches!(self.stage, Stage::Synced | Stage::Serving);
+            is_forwarded_to = matches!(self.stage, Stage::Synced | Stage::Serving);
         }
-        matches!(self.stage, Stage::Syncing | Stage::Synced | Stage::Serving)
+        is_forwarded_to
     }
 }
 

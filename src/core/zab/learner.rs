@@ -373,8 +373,11 @@ impl Learner {
 
     /// Whether the tree in memory was dropped for a snapshot, or comes from one that is not durable yet.
     pub fn differs_from_disk(&self) -> bool {
-        self.stage == Stage::ReceivingSnapshot
-            || self.stage == Stage::Syncing { from_snapshot: true } && !planted::is(Bug::PartialSnapshotKept)
+        let mut is_unsaved = self.stage == Stage::Syncing { from_snapshot: true };
+        if planted::is(Bug::PartialSnapshotKept) {
+            is_unsaved = false;
+        }
+        self.stage == Stage::ReceivingSnapshot || is_unsaved
     }
 
     /// Accepts no further proposals. The server still keeps those that it has acknowledged, for the leader to commit.
@@ -396,7 +399,11 @@ impl Learner {
 
     /// Transactions that are in the log and not committed, to apply when the role ends.
     pub fn take_uncommitted(&mut self) -> impl Iterator<Item = Proposal> + '_ {
-        let last = if planted::is(Bug::TailDroppedAtEnd) { Zxid::ZERO } else { self.logged };
+        let mut last = self.logged;
+        if planted::is(Bug::TailDroppedAtEnd) {
+            last = Zxid::ZERO;
+        }
+
         self.pending.drain(..).take_while(move |proposal| proposal.zxid <= last)
     }
 
@@ -493,10 +500,15 @@ impl Learner {
         let mut acks = Vec::new();
         let mut put = |zxid| quorum::put(&mut acks, PacketKind::Ack, zxid, None, &[]);
         let mut durable = self.unacked.drain(..count);
-        if (self.in_batches || planted::is(Bug::OneAckForApache))
-            && let Some(last) = durable.next_back()
-        {
-            put(if planted::is(Bug::AckBeyondFlush) { self.logged } else { last });
+        let mut in_batches = self.in_batches;
+        if planted::is(Bug::OneAckForApache) {
+            in_batches = true;
+        }
+        if in_batches && let Some(mut last) = durable.next_back() {
+            if planted::is(Bug::AckBeyondFlush) {
+                last = self.logged;
+            }
+            put(last);
         } else {
             for zxid in durable {
                 put(zxid);
@@ -856,7 +868,11 @@ impl Learner {
 
     /// Applies the transactions that this server and the leader have flushed. See [`Learner::leader_has`].
     fn commit_with_leader(&mut self, state: &mut State<'_>) {
-        let durable = if planted::is(Bug::CommitWithLeaderAlone) { self.logged } else { self.durable };
+        let mut durable = self.durable;
+        if planted::is(Bug::CommitWithLeaderAlone) {
+            durable = self.logged;
+        }
+
         if self.stage == Stage::Serving {
             self.commit_up_to(durable.min(self.leader_has), state);
         }
@@ -913,9 +929,10 @@ impl Learner {
         self.check_oldest(zxid)?;
         let proposal = self.pending.pop_front().expect("looked at just now");
         self.apply(proposal.decode(), state);
-        if !(planted::is(Bug::HoleInHistory) && matches!(self.stage, Stage::Syncing { .. })) {
-            state.history.add(zxid, proposal.payload);
+        if planted::is(Bug::HoleInHistory) && matches!(self.stage, Stage::Syncing { .. }) {
+            return Ok(());
         }
+        state.history.add(zxid, proposal.payload);
         Ok(())
     }
 
@@ -970,8 +987,17 @@ impl Learner {
         Ok(())
     }
 
+    /// Whether the log is durable, which must precede saving the current epoch.
+    fn may_save_epoch(&self) -> bool {
+        let mut is_durable = self.durable >= self.logged;
+        if planted::is(Bug::EpochBeforeHistory) {
+            is_durable = true;
+        }
+        is_durable
+    }
+
     fn save_current_when_durable(&mut self, out: &mut LearnerOutput) {
-        if self.durable >= self.logged || planted::is(Bug::EpochBeforeHistory) {
+        if self.may_save_epoch() {
             self.save_current(out);
         } else {
             self.stage = Stage::Flushing;
@@ -1025,7 +1051,7 @@ impl Learner {
 
     fn save_next_if_durable(&mut self, out: &mut LearnerOutput) {
         if let Stage::EndingEpoch { next } = self.stage
-            && (self.durable >= self.logged || planted::is(Bug::EpochBeforeHistory))
+            && self.may_save_epoch()
         {
             self.stage = Stage::SavingNext;
             self.epochs.accepted = next.max(self.epochs.accepted);

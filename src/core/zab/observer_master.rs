@@ -183,11 +183,13 @@ impl ObserverMaster {
     /// each answer after its transaction and before any later one. See
     /// [`Leader::answer`](super::leader::Leader::answer).
     pub fn tell(&mut self, answers: Vec<(Zxid, OrderingReply)>, history: &History, effects: &mut Vec<Effect>) {
-        for (behind, answer) in answers {
+        for (mut behind, answer) in answers {
             if let Some((link, packet)) = effect::packet_of_answer(&answer)
                 && self.observers.contains_key(&link)
             {
-                let behind = if planted::is(Bug::RepliesAfterBatch) { history.newest() } else { behind };
+                if planted::is(Bug::RepliesAfterBatch) {
+                    behind = history.newest();
+                }
                 self.inform(history, behind, effects);
                 effects.push(Effect::packet(link, &packet));
             }

@@ -452,14 +452,7 @@ impl Peer {
                 }
             }
             Event::EpochsSaved => self.on_epochs_saved(now, wall),
-            // Another server may have room. This one votes again once its epochs are saved.
-            Event::EpochsUnsaved
-                if matches!(self.role, Role::Leading(_) | Role::Following(_))
-                    && !planted::is(Bug::LeaderWithoutRoomStays) =>
-            {
-                self.end_role("the disk is full, and the epoch cannot be saved");
-            }
-            Event::EpochsUnsaved => {}
+            Event::EpochsUnsaved => self.on_epochs_unsaved(),
             Event::Reloaded(mut data_tree, differs) => {
                 data_tree.set_extended_types(self.ordering.extended_types);
                 self.on_reloaded(now, *data_tree, differs);
@@ -942,6 +935,17 @@ impl Peer {
                 self.as_learner(link, |learner, state, out| learner.epochs_saved(now, state, out));
             }
             _ => self.look_when_settled(),
+        }
+    }
+
+    /// Another server may have room. This one votes again once its epochs are saved.
+    fn on_epochs_unsaved(&mut self) {
+        let mut has_role = matches!(self.role, Role::Leading(_) | Role::Following(_));
+        if planted::is(Bug::LeaderWithoutRoomStays) {
+            has_role = false;
+        }
+        if has_role {
+            self.end_role("the disk is full, and the epoch cannot be saved");
         }
     }
 

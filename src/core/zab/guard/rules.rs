@@ -102,7 +102,11 @@ impl Poll<'_> {
         let is_unclear = self.has_conflict || self.candidates().any(|(_, it)| it.position > floor);
         // Files that are set aside may be repaired, so they are not given up for less.
         let reaches = |last| self.candidates().any(|(_, it)| it.is_intact && it.position.zxid >= last);
-        is_needed && !is_unclear && self.set_aside.is_none_or(reaches) && !planted::is(Bug::DoubtNeverEnds)
+        let mut may_vote = is_needed && !is_unclear && self.set_aside.is_none_or(reaches);
+        if planted::is(Bug::DoubtNeverEnds) {
+            may_vote = false;
+        }
+        may_vote
     }
 
     /// The highest position that can be elected.
@@ -137,32 +141,50 @@ impl Poll<'_> {
 
 /// Whether each has committed writes that the other can never get. Such servers ignore each other.
 pub(super) fn conflict(one: &Standing, other: &Standing) -> bool {
-    let excludes = |member: &Standing, other: &Standing| {
-        let theirs = other.committed.zxid;
-        if member.ensemble.is_same(&other.ensemble) {
-            let fork = member.lineage.fork(&other.lineage, theirs);
-            return fork.is_some_and(|fork| member.committed.zxid > fork)
-                && !planted::is(Bug::CommittedWritesDiscarded);
-        }
-        // The writes of a standalone server, without which the ensemble has begun.
-        let is_left_out = !is_of_ensemble(theirs) && theirs > member.ensemble.origin;
-        member.ensemble.is_bound && (other.ensemble.is_bound || is_left_out) && !planted::is(Bug::ForeignVotesCounted)
-    };
     excludes(one, other) || excludes(other, one)
+}
+
+fn excludes(member: &Standing, other: &Standing) -> bool {
+    let theirs = other.committed.zxid;
+    if member.ensemble.is_same(&other.ensemble) {
+        let fork = member.lineage.fork(&other.lineage, theirs);
+        let mut has_diverged = fork.is_some_and(|fork| member.committed.zxid > fork);
+        if planted::is(Bug::CommittedWritesDiscarded) {
+            has_diverged = false;
+        }
+        return has_diverged;
+    }
+    // The writes of a standalone server, without which the ensemble has begun.
+    let is_left_out = !is_of_ensemble(theirs) && theirs > member.ensemble.origin;
+    let mut is_foreign = member.ensemble.is_bound && (other.ensemble.is_bound || is_left_out);
+    if planted::is(Bug::ForeignVotesCounted) {
+        is_foreign = false;
+    }
+    is_foreign
 }
 
 /// Whether what `other` knows puts `server` in doubt.
 pub(super) fn may_have_forgotten(server: &Standing, other: &Standing) -> bool {
     match server.trust {
         _ if server.is_verified => false,
-        Trust::New if other.trust != Trust::New && !planted::is(Bug::WipedServerVotes) => {
-            other.ensemble.is_bound || !other.trust.is_trusted() || is_of_ensemble(other.last())
+        Trust::New if other.trust != Trust::New => {
+            let mut may_be_wiped = other.ensemble.is_bound || !other.trust.is_trusted() || is_of_ensemble(other.last());
+            if planted::is(Bug::WipedServerVotes) {
+                may_be_wiped = false;
+            }
+            may_be_wiped
         }
         // Without an id, or after a conflict, its memory may be of another history.
         Trust::Intact if other.ensemble.numbers.is_empty() || other.trust == Trust::Diverged => false,
-        Trust::Intact if !planted::is(Bug::OldVolumeVotes) => other
-            .remembered
-            .is_some_and(|seen| server.position.has_lost(seen) || !server.ensemble.is_same(&other.ensemble)),
+        Trust::Intact => {
+            let mut is_outdated = other
+                .remembered
+                .is_some_and(|seen| server.position.has_lost(seen) || !server.ensemble.is_same(&other.ensemble));
+            if planted::is(Bug::OldVolumeVotes) {
+                is_outdated = false;
+            }
+            is_outdated
+        }
         _ => false,
     }
 }

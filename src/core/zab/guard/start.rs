@@ -50,7 +50,11 @@ impl Evidence {
         });
         let missing = self.missing_file.as_ref().map(|file| format!("{file} is missing, or was replaced"));
         let was_member = self.has_joined || self.identity.owner.is_some();
-        missing.or(shorter).filter(|_| was_member && !planted::is(Bug::LostFilesIgnored))
+        let mut shortfall = if was_member { missing.or(shorter) } else { None };
+        if planted::is(Bug::LostFilesIgnored) {
+            shortfall = None;
+        }
+        shortfall
     }
 
     pub fn judge(&self, me: ServerId) -> Judgement {
@@ -64,11 +68,15 @@ impl Evidence {
         if is_alone && self.has_znodes && (before == Trust::Intact || last.epoch() == 0) {
             positions.own.zxid = last;
         }
+        let mut is_empty = !self.has_files;
+        if planted::is(Bug::LostFilesIgnored) {
+            is_empty = false;
+        }
         if !self.has_joined && (identity == Identity::default() || before == Trust::New) {
             identity.trust = Trust::New;
         } else if self.awaits_copy {
             // The guard learns that from the server's first vote.
-        } else if !self.has_files && !planted::is(Bug::LostFilesIgnored) {
+        } else if is_empty {
             identity = Identity::unknown(Trust::Incomplete);
             positions = Positions::default();
         } else if let Some(shortfall) = self.shortfall() {
@@ -80,7 +88,11 @@ impl Evidence {
         } else if before == Trust::Misplaced && identity.owner == Some(me) && identity.has_id() {
             identity.trust = Trust::Intact;
         }
-        let other_owner = identity.owner.filter(|owner| *owner != me && !planted::is(Bug::OwnerIgnored));
+        let mut other_owner = identity.owner.filter(|owner| *owner != me);
+        if planted::is(Bug::OwnerIgnored) {
+            other_owner = None;
+        }
+
         let misplaced = match &self.foreign_file {
             Some(file) if identity.has_id() => {
                 identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };

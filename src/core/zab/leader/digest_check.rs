@@ -63,7 +63,11 @@ impl Leader {
             mine.digest
         );
         self.trees.doubtful.insert(sid);
-        if observer || self.phase != Phase::NewLeaderAcks || planted::is(Bug::WrongTreeLeads) {
+        let mut may_object = !observer && self.phase == Phase::NewLeaderAcks;
+        if planted::is(Bug::WrongTreeLeads) {
+            may_object = false;
+        }
+        if !may_object {
             return true;
         }
         self.trees.other.entry(told.digest).or_default().insert(sid);

@@ -97,7 +97,11 @@ impl Leader {
         let counts = self.counts(sid, observer);
         match &mut self.phase {
             Phase::Discovery { heard } => {
-                if accepted >= self.epoch && !planted::is(Bug::EpochReused) {
+                let mut is_taken = accepted >= self.epoch;
+                if planted::is(Bug::EpochReused) {
+                    is_taken = false;
+                }
+                if is_taken {
                     self.epoch = accepted.next();
                 }
                 if counts {
@@ -186,8 +190,11 @@ impl Leader {
         // Once a quorum has accepted the epoch, transactions that only this learner has were never committed: TRUNC
         // removes them.
         let is_undecided = matches!(self.phase, Phase::EpochAcks { .. });
-        let knows_more = (Epoch(current as u32), last) > self.started_with;
-        if acks && is_undecided && knows_more && !planted::is(Bug::VoteIgnoresLog) {
+        let mut is_ahead = (Epoch(current as u32), last) > self.started_with;
+        if planted::is(Bug::VoteIgnoresLog) {
+            is_ahead = false;
+        }
+        if acks && is_undecided && is_ahead {
             let (epoch, zxid) = self.started_with;
             return Err(format!("follower is ahead of the leader: epoch {current:x}, {last}; mine {epoch}, {zxid}"));
         }

@@ -80,7 +80,11 @@ impl Leader {
     pub(super) fn on_next_epoch_ack(&mut self, now: Instant, sid: ServerId, out: &mut LeaderOutput) {
         let Phase::NextEpochAcks { acked } = &mut self.phase else { return };
         acked.insert(sid);
-        if self.view.contains_quorum(acked) || planted::is(Bug::NextEpochAlone) {
+        let mut has_quorum = self.view.contains_quorum(acked);
+        if planted::is(Bug::NextEpochAlone) {
+            has_quorum = true;
+        }
+        if has_quorum {
             self.broadcast(now, out);
         }
     }

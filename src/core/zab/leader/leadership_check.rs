@@ -60,12 +60,15 @@ pub(super) struct Pings {
 impl Leader {
     /// The conditions for the answer to a request that has arrived after the transaction `behind`.
     pub(super) fn due(&mut self, behind: Zxid, answer: &OrderingReply) -> ReplyBarrier {
-        let needs_check = match answer {
-            OrderingReply::Synced(_) => !planted::is(Bug::SyncWithoutQuorum),
+        let mut needs_check = match answer {
+            OrderingReply::Synced(_) => true,
             OrderingReply::Attached { session, .. } => session.is_none(),
             OrderingReply::Revalidated { session, valid, .. } => !valid && *session != SessionId::NONE,
             _ => false,
         };
+        if planted::is(Bug::SyncWithoutQuorum) && matches!(answer, OrderingReply::Synced(_)) {
+            needs_check = false;
+        }
         ReplyBarrier { behind, question: if needs_check { self.need_answer() } else { 0 } }
     }
 

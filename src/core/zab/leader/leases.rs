@@ -45,7 +45,11 @@ impl Leader {
         out: &mut LeaderOutput,
     ) {
         let due = std::mem::replace(&mut self.learner(link).reported, now).after_ms(self.settings.tick_ms / 2);
-        if !touches.is_empty() && !planted::is(Bug::TouchesLost) {
+        let mut has_touches = !touches.is_empty();
+        if planted::is(Bug::TouchesLost) {
+            has_touches = false;
+        }
+        if has_touches {
             out.asks.push(OrderingRequest::TouchedAtLearner(now.max(due), touches));
         }
     }
@@ -55,8 +59,11 @@ impl Leader {
         // The request proves as much about its sender as the reply to a PING.
         let me = self.settings.id;
         let learner = &self.learners[&link];
-        let is_quorum = !learner.observer && self.view.contains_quorum(&BTreeSet::from([me, learner.sid]));
-        if is_quorum || planted::is(Bug::LeaseWithoutQuorum) {
+        let mut is_quorum = !learner.observer && self.view.contains_quorum(&BTreeSet::from([me, learner.sid]));
+        if planted::is(Bug::LeaseWithoutQuorum) {
+            is_quorum = true;
+        }
+        if is_quorum {
             return self.send_grants(link, 1, token, out);
         }
         let (count, last) = self.next_requesters().learners.entry(link).or_default();

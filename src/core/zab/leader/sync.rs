@@ -81,11 +81,10 @@ impl Leader {
         learner.deadline = deadline;
         // A follower keeps every proposal of this epoch, also a pending reconfiguration. It may have replied to a
         // client without a COMMIT, or the leader may have saved the new configuration because of its acknowledgement.
-        let keeps_all = !observer
-            && last > newest
-            && last.epoch() == self.epoch.0
-            && last <= self.last_proposed
-            && !(self.view.pending().is_some() && planted::is(Bug::AcknowledgedTailTruncated));
+        let mut keeps_all = !observer && last > newest && last.epoch() == self.epoch.0 && last <= self.last_proposed;
+        if planted::is(Bug::AcknowledgedTailTruncated) && self.view.pending().is_some() {
+            keeps_all = false;
+        }
         let given = if keeps_all { last } else { newest };
         self.learner(link).given = given;
         let tree = TreeDigest { zxid: past.visible, digest: past.digest };
@@ -165,7 +164,11 @@ impl Leader {
             out.failed = Some("a quorum has another tree than this server, which copies it now".to_owned());
             return;
         }
-        let has_quorum = self.view.contains_quorum(&self.synced) || planted::is(Bug::LeaderBeforeQuorumHasHistory);
+        let mut has_quorum = self.view.contains_quorum(&self.synced);
+        if planted::is(Bug::LeaderBeforeQuorumHasHistory) {
+            has_quorum = true;
+        }
+
         let has_epoch = self.synced.contains(&self.settings.id);
         if self.phase != Phase::NewLeaderAcks || !has_quorum || !has_epoch {
             return;

@@ -91,7 +91,11 @@ impl Peer {
         let Role::Following(following) = &self.role else { return false };
         let learner = &following.learner;
         let committed = self.guard.committed;
-        if !self.guard.is_enabled || committed == Zxid::ZERO || planted::is(Bug::CommittedWritesDiscarded) {
+        let mut is_guarded = self.guard.is_enabled && committed != Zxid::ZERO;
+        if planted::is(Bug::CommittedWritesDiscarded) {
+            is_guarded = false;
+        }
+        if !is_guarded {
             return false;
         }
         let lacks_some = match packet.kind {

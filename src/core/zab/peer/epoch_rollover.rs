@@ -47,7 +47,11 @@ impl Peer {
         }
         // A quorum may have committed transactions that are not in the local log yet. Until they are, this server must
         // not vote with the next epoch.
-        let is_durable = self.durable >= leader.last_proposed() || planted::is(Bug::NextEpochBeforeHistory);
+        let mut is_durable = self.durable >= leader.last_proposed();
+        if planted::is(Bug::NextEpochBeforeHistory) {
+            is_durable = true;
+        }
+
         if pipeline.has_proposals() || leader.committed() < leader.last_proposed() || !is_durable {
             return;
         }

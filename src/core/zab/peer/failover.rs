@@ -40,7 +40,11 @@ impl Peer {
     /// This server has lost its leader or does not lead any more, and its clients wait for the next leader. If it
     /// stops, or if its tree is wrong, they do not.
     pub(super) fn hold_clients(&mut self, replica: &mut Replica, reads_until: Instant) {
-        if self.leaving.is_some() || self.integrity.is_tree_wrong() || planted::is(Bug::ClientsNotHeld) {
+        let mut may_hold = self.leaving.is_none() && !self.integrity.is_tree_wrong();
+        if planted::is(Bug::ClientsNotHeld) {
+            may_hold = false;
+        }
+        if !may_hold {
             replica.drop_clients();
             return self.output.effects.push(Effect::Unserve);
         }
@@ -72,7 +76,11 @@ impl Peer {
 
     /// Handles timeouts of clients that wait for a leader.
     pub(super) fn hold_on(&mut self, now: Instant) {
-        if self.held_until.is_some_and(|until| now >= until) && !planted::is(Bug::HeldForEver) {
+        let mut is_late = self.held_until.is_some_and(|until| now >= until);
+        if planted::is(Bug::HeldForEver) {
+            is_late = false;
+        }
+        if is_late {
             self.let_clients_go("there is no leader in time");
         }
     }

@@ -53,9 +53,13 @@ impl Peer {
     /// This voter has begun another election. A follower that has not synchronized with it yet gives it up as its
     /// leader, because it may need this server's vote to lead again. A synchronized follower relies on its link.
     pub(super) fn leave_if_leader(&mut self, voter: ServerId) {
-        if self.is_observer() || planted::is(Bug::StoppedLeaderFollowed) {
+        if self.is_observer() {
             return;
         }
+        if planted::is(Bug::StoppedLeaderFollowed) {
+            return;
+        }
+
         match &mut self.role {
             Role::Dialing(_, dialing) if dialing.leader == voter => dialing.is_obsolete = true,
             Role::Following(it) if it.learner.leader() == voter && !it.learner.is_established() => {

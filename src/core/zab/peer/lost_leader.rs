@@ -42,11 +42,12 @@ impl LostLeader {
     /// Whether the leader of this learner may be the lost one, without an election in between. Epochs are
     /// full at `last_counter`.
     fn may_continue(self, learner: &Learner, history: &History, last_counter: u32) -> bool {
-        if planted::is(Bug::RolloverTakenForFailover) {
-            return (self.id, self.epoch) == (learner.leader(), learner.epoch());
-        }
         // Ids are not enough: an observer master may follow another leader than the observer's election has named.
         let was_full = history.last_of(self.epoch).is_some_and(|last| last.counter() >= last_counter);
-        self.id == learner.leader() || learner.epoch() <= self.epoch || was_full
+        let mut may_continue = self.id == learner.leader() || learner.epoch() <= self.epoch || was_full;
+        if planted::is(Bug::RolloverTakenForFailover) {
+            may_continue = (self.id, self.epoch) == (learner.leader(), learner.epoch());
+        }
+        may_continue
     }
 }

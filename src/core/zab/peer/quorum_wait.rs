@@ -47,7 +47,11 @@ impl Peer {
             _ => None,
         };
         let Some(request) = request else { return Some(ask) };
-        if !self.settings.reconfig || full.is_some() || leader.has_resigned() || planted::is(Bug::MembersNotPinged) {
+        let mut must_wait = self.settings.reconfig && full.is_none() && !leader.has_resigned();
+        if planted::is(Bug::MembersNotPinged) {
+            must_wait = false;
+        }
+        if !must_wait {
             return Some(ask);
         }
         let Ok(config) = leader.next_config(&request, pipeline.next_zxid(), &leader.heard()) else { return Some(ask) };

@@ -33,8 +33,9 @@ impl Peer {
                 let unconfirmed = leader.take_own_answers();
                 tracing::info!("Shutdown Leader! reason: {why}");
                 // Before its followers notice. They would choose it again while it stops, or waits for its disk.
-                if self.leaving.is_none() || !planted::is(Bug::StoppedLeaderFollowed) {
-                    self.output.effects.push(Effect::Resign);
+                self.output.effects.push(Effect::Resign);
+                if planted::is(Bug::StoppedLeaderFollowed) && self.leaving.is_some() {
+                    self.output.effects.pop();
                 }
                 for link in leader.links() {
                     self.output.effects.push(Effect::Close(link, "the leader steps down".to_owned()));
@@ -148,8 +149,12 @@ impl Peer {
                     "a server that looks for a leader has applied exactly the transactions of its log"
                 );
                 let zxid = if self.integrity.is_lost() { NO_VOTE } else { zxid };
-                // With this bug, all zxids of an epoch look alike.
-                let voted = if planted::is(Bug::VoteIgnoresLog) { Zxid(zxid.0 | 0xffff_ffff) } else { zxid };
+                let mut voted = zxid;
+                if planted::is(Bug::VoteIgnoresLog) {
+                    // All zxids of an epoch look alike.
+                    voted = Zxid(zxid.0 | 0xffff_ffff);
+                }
+
                 self.counts.lookings += 1;
                 let decided = self.succession.settle(zxid, self.integrity.is_log_intact());
                 let state = StateSummary { epoch: self.epochs.current, zxid: voted };
@@ -163,13 +168,13 @@ impl Peer {
     /// The servers that the others should replace, if they can. A server whose tree differs from its digests is one
     /// of them: it leads only if no other server has led for `initLimit`.
     fn avoided(&self) -> Avoided {
-        if planted::is(Bug::UnreachableElectedAgain) {
-            return Avoided::new();
-        }
         let init_ms = self.settings.init_ms();
         let mut avoided = self.backoff.avoided(init_ms);
         if self.integrity.differs() {
             avoided.insert(self.settings.id, init_ms);
+        }
+        if planted::is(Bug::UnreachableElectedAgain) {
+            avoided.clear();
         }
         avoided
     }
