@@ -159,17 +159,7 @@ impl DiskWork {
                 Step::Emit(Event::Reloaded(data_tree, differs))
             }
             (DiskWork::Reading { until: Some(zxid), digests }, Ok(StepResult::Read(data_tree, differs))) => {
-                let found = data_tree.tree().zxid();
-                if found != zxid {
-                    return self.set_aside(format!(
-                        "the leader asks to truncate the log to {zxid}, which is not in it; the \
-                         last transaction before that is {found}"
-                    ));
-                }
-                let source = SnapshotSource::of(&data_tree, digests);
-                let what = format!("the log could not be cut after {zxid}");
-                *self = DiskWork::Replacing { what, then: Event::Reloaded(data_tree, differs) };
-                Step::Replace(source)
+                self.truncate_by_replacing(zxid, digests, data_tree, differs)
             }
             (DiskWork::Reading { .. }, Err(error)) if error.is_corruption => self.set_aside(error.to_string()),
             // The files may be intact, and the next start reads them.
@@ -220,6 +210,21 @@ impl DiskWork {
         }
         *self = DiskWork::Saving { epochs, is_full: true };
         Step::SaveEpochsLater(epochs, FULL_PAUSE_MS)
+    }
+
+    /// Replaces all files by the state that was read back up to `zxid`, because the log could not be cut there.
+    fn truncate_by_replacing(&mut self, zxid: Zxid, digests: bool, data_tree: Box<DataTree>, differs: bool) -> Step {
+        let found = data_tree.tree().zxid();
+        if found != zxid {
+            return self.set_aside(format!(
+                "the leader asks to truncate the log to {zxid}, which is not in it; the \
+                         last transaction before that is {found}"
+            ));
+        }
+        let source = SnapshotSource::of(&data_tree, digests);
+        let what = format!("the log could not be cut after {zxid}");
+        *self = DiskWork::Replacing { what, then: Event::Reloaded(data_tree, differs) };
+        Step::Replace(source)
     }
 
     /// Moves unusable files to another directory. The server starts empty, and does not vote until it has a leader's

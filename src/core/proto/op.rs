@@ -692,7 +692,19 @@ pub struct SetWatches<'a> {
     pub recursive: Paths<'a>,
 }
 
-impl SetWatches<'_> {
+impl<'a> SetWatches<'a> {
+    fn decode(op: OpCode, r: &mut Reader<'a>) -> Result<SetWatches<'a>, DecodeError> {
+        let relative_zxid = Zxid(r.long()?);
+        let mut paths = || r.vector(|r| r.string());
+        let data = paths()?;
+        let exist = paths()?;
+        let child = paths()?;
+        let has_persistent = op == OpCode::SetWatches2;
+        let persistent = if has_persistent { paths()? } else { Some(Vec::new()) };
+        let recursive = if has_persistent { paths()? } else { Some(Vec::new()) };
+        Ok(SetWatches { relative_zxid, data, exist, child, persistent, recursive })
+    }
+
     /// Whether there are persistent watches.
     pub fn is_persistent(&self) -> bool {
         [&self.persistent, &self.recursive].into_iter().flatten().any(|paths| !paths.is_empty())
@@ -756,17 +768,7 @@ impl<'a> ReadOp<'a> {
             }
             OpCode::GetAcl => ReadOp::GetAcl { path: r.required_string()? },
             OpCode::Sync => ReadOp::Sync { path: r.string()? },
-            OpCode::SetWatches | OpCode::SetWatches2 => {
-                let relative_zxid = Zxid(r.long()?);
-                let mut paths = || r.vector(|r| r.string());
-                let data = paths()?;
-                let exist = paths()?;
-                let child = paths()?;
-                let none = || Some(Vec::new());
-                let (persistent, recursive) =
-                    if op == OpCode::SetWatches2 { (paths()?, paths()?) } else { (none(), none()) };
-                ReadOp::SetWatches(SetWatches { relative_zxid, data, exist, child, persistent, recursive })
-            }
+            OpCode::SetWatches | OpCode::SetWatches2 => ReadOp::SetWatches(SetWatches::decode(op, r)?),
             OpCode::AddWatch => {
                 let path = r.string()?.unwrap_or(NO_PATH.into());
                 let position = r.position();

@@ -301,20 +301,20 @@ impl<'a> Txn<'a> {
             },
             13 => Txn::Check { path: r.required_string()?, version: r.int()? },
             -1 => Txn::Error { err: r.int()? },
-            14 => Txn::Multi(
-                r.vector(|r| {
-                    let position = r.position();
-                    let code = r.int()?;
-                    if code == 14 {
-                        return Err(DecodeError { position, expected: "a part of a multi", got: code.into() });
-                    }
-                    let record = r.buffer()?.unwrap_or_default();
-                    Txn::decode_record(code, &mut Reader::new(record))
-                })?
-                .unwrap_or_default(),
-            ),
+            14 => Txn::Multi(r.vector(Txn::decode_part)?.unwrap_or_default()),
             _ => return Err(DecodeError { position, expected: "a transaction type", got: code.into() }),
         })
+    }
+
+    /// Reads a part of a multi.
+    fn decode_part(r: &mut Reader<'a>) -> Result<Txn<'a>, DecodeError> {
+        let position = r.position();
+        let code = r.int()?;
+        if code == 14 {
+            return Err(DecodeError { position, expected: "a part of a multi", got: code.into() });
+        }
+        let record = r.buffer()?.unwrap_or_default();
+        Txn::decode_record(code, &mut Reader::new(record))
     }
 }
 

@@ -339,46 +339,47 @@ impl Election {
             }
             Event::Timer => self.timer(now, effects),
             Event::Established { epoch } => self.current.peer_epoch = epoch,
-            Event::Appointed { leader, zxid } => {
-                self.current = Vote { leader, zxid, round: NO_ROUND, peer_epoch: NO_ROUND };
-                self.state = self.state_under(leader);
-                self.has_joined = false;
-                self.looking = None;
-                // A quorum of the new configuration has the transaction that brings it.
-                let supporters = self.view.voters();
-                effects.push(Effect::Elected(Elected {
-                    state: self.state,
-                    vote: self.current,
-                    supporters,
-                    took_ms: 0,
-                }));
-            }
-            Event::Succeed { leader, zxid, supporters } => {
-                // All servers that got the message vote the same. The epoch stays the old one until the new leader is
-                // established.
-                let vote = Vote { leader, zxid, round: self.round, peer_epoch: self.current.peer_epoch };
-                let old_leader = std::mem::replace(&mut self.current, vote).leader;
-                self.state = self.state_under(leader);
-                self.has_joined = false;
-                self.looking = None;
-                // The old leader has restarted before its last packet arrived, and may count on the earlier answer.
-                if std::mem::take(&mut self.has_reassured_leader) {
-                    effects.push(self.answer(old_leader, vote));
-                }
-                effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms: 0 }));
-            }
-            Event::View(view) => {
-                if view.current().version() < self.view.current().version() {
-                    // Outdated: another server has sent a newer configuration since, see [`Effect::Adopt`].
-                    return;
-                }
-                let same = self.view.same_content(&view);
-                self.config = view.current().to_string();
-                self.view = view;
-                if !same {
-                    self.restart(now, effects);
-                }
-            }
+            Event::Appointed { leader, zxid } => self.on_appointed(leader, zxid, effects),
+            Event::Succeed { leader, zxid, supporters } => self.on_succeed(leader, zxid, supporters, effects),
+            Event::View(view) => self.on_view(now, view, effects),
+        }
+    }
+
+    fn on_appointed(&mut self, leader: ServerId, zxid: Zxid, effects: &mut Vec<Effect>) {
+        self.current = Vote { leader, zxid, round: NO_ROUND, peer_epoch: NO_ROUND };
+        self.state = self.state_under(leader);
+        self.has_joined = false;
+        self.looking = None;
+        // A quorum of the new configuration has the transaction that brings it.
+        let supporters = self.view.voters();
+        effects.push(Effect::Elected(Elected { state: self.state, vote: self.current, supporters, took_ms: 0 }));
+    }
+
+    fn on_succeed(&mut self, leader: ServerId, zxid: Zxid, supporters: BTreeSet<ServerId>, effects: &mut Vec<Effect>) {
+        // All servers that got the message vote the same. The epoch stays the old one until the new leader is
+        // established.
+        let vote = Vote { leader, zxid, round: self.round, peer_epoch: self.current.peer_epoch };
+        let old_leader = std::mem::replace(&mut self.current, vote).leader;
+        self.state = self.state_under(leader);
+        self.has_joined = false;
+        self.looking = None;
+        // The old leader has restarted before its last packet arrived, and may count on the earlier answer.
+        if std::mem::take(&mut self.has_reassured_leader) {
+            effects.push(self.answer(old_leader, vote));
+        }
+        effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms: 0 }));
+    }
+
+    fn on_view(&mut self, now: Instant, view: QuorumView, effects: &mut Vec<Effect>) {
+        if view.current().version() < self.view.current().version() {
+            // Outdated: another server has sent a newer configuration since, see [`Effect::Adopt`].
+            return;
+        }
+        let same = self.view.same_content(&view);
+        self.config = view.current().to_string();
+        self.view = view;
+        if !same {
+            self.restart(now, effects);
         }
     }
 
@@ -495,18 +496,7 @@ impl Election {
             notification.config.as_deref().and_then(config_version).unwrap_or(0),
         );
         let Some(looking) = &mut self.looking else {
-            if state == ServerState::Looking {
-                if !self.is_of_last_election(from, vote) {
-                    let own_epoch = Some(vote).filter(|vote| vote.leader == from).map(|vote| vote.peer_epoch);
-                    let own_epoch = own_epoch.map(|epoch| Epoch(u32::try_from(epoch).unwrap_or(0)));
-                    effects.push(Effect::VoterLooking(from, own_epoch));
-                }
-                self.has_reassured_leader |= from == self.current.leader;
-                effects.push(self.answer(from, self.current));
-            } else if self.state == ServerState::Leading && vote.leader != self.my_id {
-                effects.push(Effect::VoterLooking(from, None));
-            }
-            return;
+            return self.vote_after_election(from, state, vote, effects);
         };
         looking.abstaining.remove(&from);
         // The role that the sender has named before is over.
@@ -515,22 +505,7 @@ impl Election {
             looking.curious.insert(from);
         }
         if state == ServerState::Looking && vote.round < self.round {
-            let candidate = Candidate::of(&vote);
-            let own = looking.own;
-            let may_vote = own.zxid != IN_DOUBT_ZXID && own.zxid != Zxid(NOTHING);
-            let is_electable = vote.zxid != IN_DOUBT_ZXID && may_win(&self.view, looking, candidate.leader);
-            let is_better = candidate > looking.proposal && candidate.reaches(self.floor);
-            if own.leader == ServerId::NOBODY && may_vote && is_electable && is_better {
-                // The others ignore a vote without a candidate, so this server joins their round.
-                looking.proposal = candidate;
-                looking.decision = None;
-                return self.announce(now, effects);
-            }
-            // A server without a vote must not send one: the others would answer it.
-            if self.view.is_voter(self.my_id) {
-                effects.push(self.proposal_to(from));
-            }
-            return;
+            return self.vote_of_earlier_round(now, from, vote, effects);
         }
         if !self.view.is_voter(vote.leader) {
             let has_vote = self.view.is_voter(self.my_id) && self.view.is_voter(looking.proposal.leader);
@@ -549,6 +524,41 @@ impl Election {
             ServerState::Looking => self.vote_of_looking(now, from, ballot, was_settled, effects),
             ServerState::Following | ServerState::Leading => self.vote_of_settled(now, from, ballot, effects),
             ServerState::Observing => {}
+        }
+    }
+
+    /// Handles a vote while this server leads or has a leader.
+    fn vote_after_election(&mut self, from: ServerId, state: ServerState, vote: Vote, effects: &mut Vec<Effect>) {
+        if state == ServerState::Looking {
+            if !self.is_of_last_election(from, vote) {
+                let epoch = Epoch(u32::try_from(vote.peer_epoch).unwrap_or(0));
+                let own_epoch = (vote.leader == from).then_some(epoch);
+                effects.push(Effect::VoterLooking(from, own_epoch));
+            }
+            self.has_reassured_leader |= from == self.current.leader;
+            effects.push(self.answer(from, self.current));
+        } else if self.state == ServerState::Leading && vote.leader != self.my_id {
+            effects.push(Effect::VoterLooking(from, None));
+        }
+    }
+
+    /// Handles the vote of a looking server whose round is earlier than this server's.
+    fn vote_of_earlier_round(&mut self, now: Instant, from: ServerId, vote: Vote, effects: &mut Vec<Effect>) {
+        let Some(looking) = &mut self.looking else { return };
+        let candidate = Candidate::of(&vote);
+        let own = looking.own;
+        let may_vote = own.zxid != IN_DOUBT_ZXID && own.zxid != Zxid(NOTHING);
+        let is_electable = vote.zxid != IN_DOUBT_ZXID && may_win(&self.view, looking, candidate.leader);
+        let is_better = candidate > looking.proposal && candidate.reaches(self.floor);
+        if own.leader == ServerId::NOBODY && may_vote && is_electable && is_better {
+            // The others ignore a vote without a candidate, so this server joins their round.
+            looking.proposal = candidate;
+            looking.decision = None;
+            return self.announce(now, effects);
+        }
+        // A server without a vote must not send one: the others would answer it.
+        if self.view.is_voter(self.my_id) {
+            effects.push(self.proposal_to(from));
         }
     }
 

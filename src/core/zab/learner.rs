@@ -596,138 +596,182 @@ impl Learner {
     }
 
     fn packet(&mut self, packet: Packet, state: &mut State<'_>, out: &mut LearnerOutput) {
-        use PacketKind::*;
-        let result = match (self.stage, packet.kind) {
-            (Stage::AwaitsEpoch, LeaderInfo) => self.on_leader_info(&packet, out),
-            (Stage::AwaitsHistory, Diff) => {
+        let result = match self.stage {
+            Stage::AwaitsEpoch if packet.kind == PacketKind::LeaderInfo => self.on_leader_info(&packet, out),
+            Stage::AwaitsHistory => self.begin_sync(&packet, state, out),
+            Stage::Syncing { from_snapshot } => self.packet_while_syncing(packet, from_snapshot, state, out),
+            Stage::AwaitsUpToDate => self.packet_before_up_to_date(packet, state, out),
+            Stage::Serving => self.packet_while_serving(packet, state, out),
+            Stage::EndingEpoch { .. } | Stage::SavingNext if packet.kind == PacketKind::Ping => {
+                self.on_ping(&packet, state, out);
+                Ok(())
+            }
+            _ => Err(self.unexpected(&packet)),
+        };
+        if let Err(why) = result {
+            self.fail(out, why);
+        }
+    }
+
+    /// Handles the first packet of the leader's history.
+    fn begin_sync(&mut self, packet: &Packet, state: &mut State<'_>, out: &mut LearnerOutput) -> Result<(), Reason> {
+        match packet.kind {
+            PacketKind::Diff => {
                 // A full history from the first transaction on replaces the own one like a snapshot.
                 if self.wants_all {
                     self.drop_tree(state, out);
                 }
                 self.stage = Stage::Syncing { from_snapshot: self.wants_all };
-                Ok(())
             }
-            (Stage::AwaitsHistory, Trunc) => {
+            PacketKind::Trunc => {
                 self.stage = Stage::Truncating;
                 let zxid = packet.zxid;
                 let digests = state.replica.digests();
                 let is_rolled_back = state.replica.roll_back_to(zxid, |from| state.history.after(from));
                 out.effects.push(Effect::Truncate { zxid, digests, is_rolled_back });
-                Ok(())
             }
-            (Stage::AwaitsHistory, Snap) => self.check_epoch(packet.zxid).map(|()| {
+            PacketKind::Snap => {
+                self.check_epoch(packet.zxid)?;
                 self.stage = Stage::ReceivingSnapshot;
                 self.replaced = CommittedTree::of(state.replica.tree(), self.epochs.current);
                 self.drop_tree(state, out);
-            }),
-            // The COMMIT of a batch also covers the earlier proposals, which a stopping server waits for.
-            (Stage::Serving, Commit)
-                if self.leaving && self.in_batches && !self.observer && packet.zxid > self.logged =>
-            {
-                self.commit_up_to(self.logged, state);
+            }
+            _ => return Err(self.unexpected(packet)),
+        }
+        Ok(())
+    }
+
+    fn packet_while_syncing(
+        &mut self,
+        packet: Packet,
+        from_snapshot: bool,
+        state: &mut State<'_>,
+        out: &mut LearnerOutput,
+    ) -> Result<(), Reason> {
+        use PacketKind::*;
+        let zxid = packet.zxid;
+        match packet.kind {
+            Proposal => self.on_proposal(packet, out),
+            Commit => self.commit_while_syncing(zxid, from_snapshot, state, out),
+            Inform => {
+                self.on_proposal(packet, out)?;
+                self.commit_while_syncing(zxid, from_snapshot, state, out)
+            }
+            CommitAndActivate | InformAndActivate => {
+                let leader = self.activation(packet, out)?;
+                self.activate_pending(zxid, leader, out);
+                self.commit_while_syncing(zxid, from_snapshot, state, out)
+            }
+            NewLeader => self.on_new_leader(&packet, from_snapshot, state, out),
+            Ping => {
+                self.on_ping(&packet, state, out);
                 Ok(())
             }
+            _ => Err(self.unexpected(&packet)),
+        }
+    }
+
+    fn packet_before_up_to_date(
+        &mut self,
+        packet: Packet,
+        state: &mut State<'_>,
+        out: &mut LearnerOutput,
+    ) -> Result<(), Reason> {
+        use PacketKind::*;
+        let zxid = packet.zxid;
+        match packet.kind {
+            Proposal => self.on_proposal(packet, out)?,
+            Commit => self.committed_early.push_back((zxid, None)),
+            Inform => {
+                self.committed_early.push_back((zxid, None));
+                self.on_proposal(packet, out)?;
+            }
+            CommitAndActivate | InformAndActivate => {
+                let leader = self.activation(packet, out)?;
+                self.committed_early.push_back((zxid, Some(leader)));
+            }
+            NewLeader => self.on_next_epoch_early(zxid, state, out)?,
+            UpToDate => {
+                state.replica.support_keeper(keeper_support(&packet));
+                self.on_up_to_date(&packet, state, out)?;
+            }
+            Ping => self.on_ping(&packet, state, out),
+            _ => return Err(self.unexpected(&packet)),
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn packet_while_serving(
+        &mut self,
+        packet: Packet,
+        state: &mut State<'_>,
+        out: &mut LearnerOutput,
+    ) -> Result<(), Reason> {
+        use PacketKind::*;
+        let zxid = packet.zxid;
+        let is_after_leaving = self.leaving && zxid > self.logged;
+        match packet.kind {
+            // The COMMIT of a batch also covers the earlier proposals, which a stopping server waits for.
+            Commit if is_after_leaving && self.in_batches && !self.observer => self.commit_up_to(self.logged, state),
             // This server keeps no further transactions. If it accepted the epoch without them, its vote would claim
             // too much.
-            (Stage::Serving, Proposal | Commit | Inform | CommitAndActivate | InformAndActivate | NewLeader)
-                if self.leaving && packet.zxid > self.logged =>
-            {
-                Ok(())
-            }
-            (Stage::Serving, NewLeader) => self.on_next_epoch(packet.zxid, out),
-            (Stage::Syncing { .. } | Stage::AwaitsUpToDate | Stage::Serving, Proposal)
-                if !self.serves_as_observer() =>
-            {
-                let zxid = packet.zxid;
-                let kept = self.on_proposal(packet, out);
-                let shows = self.stage == Stage::Serving && self.pending.len() == 1;
-                if planted::is(Bug::FollowerShowsProposals) && shows {
-                    kept.and_then(|()| self.commit(zxid, state))
-                } else {
-                    kept
+            Proposal | Commit | Inform | CommitAndActivate | InformAndActivate | NewLeader if is_after_leaving => {}
+            // An observer ignores the packets for followers.
+            Proposal | Commit | CommitAndActivate if self.observer => {}
+            Proposal => {
+                self.on_proposal(packet, out)?;
+                if planted::is(Bug::FollowerShowsProposals) && self.pending.len() == 1 {
+                    self.commit(zxid, state)?;
                 }
             }
-            (Stage::Syncing { from_snapshot }, Commit) => {
-                self.commit_while_syncing(packet.zxid, from_snapshot, state, out)
+            Commit => {
+                if planted::is(Bug::FollowerShowsProposals) && zxid <= state.replica.committed() {
+                    return Ok(());
+                }
+                self.on_commit(zxid, state)?;
             }
-            (Stage::Syncing { from_snapshot }, Inform) => {
-                let zxid = packet.zxid;
-                self.on_proposal(packet, out).and_then(|()| self.commit_while_syncing(zxid, from_snapshot, state, out))
-            }
-            (Stage::Syncing { from_snapshot }, CommitAndActivate | InformAndActivate) => {
-                let zxid = packet.zxid;
-                self.activation(packet, out).and_then(|leader| {
-                    self.activate_pending(zxid, leader, out);
-                    self.commit_while_syncing(zxid, from_snapshot, state, out)
-                })
-            }
-            (Stage::Syncing { from_snapshot }, NewLeader) => self.on_new_leader(&packet, from_snapshot, state, out),
-            (Stage::AwaitsUpToDate, Commit) => {
-                self.committed_early.push_back((packet.zxid, None));
-                Ok(())
-            }
-            (Stage::AwaitsUpToDate, Inform) => {
-                self.committed_early.push_back((packet.zxid, None));
-                self.on_proposal(packet, out)
-            }
-            (Stage::AwaitsUpToDate, CommitAndActivate | InformAndActivate) => {
-                let zxid = packet.zxid;
-                self.activation(packet, out).map(|leader| self.committed_early.push_back((zxid, Some(leader))))
-            }
-            (Stage::AwaitsUpToDate, NewLeader) => self.on_next_epoch_early(packet.zxid, state, out),
-            (Stage::AwaitsUpToDate, UpToDate) => {
-                state.replica.support_keeper(keeper_support(&packet));
-                self.on_up_to_date(&packet, state, out)
-            }
-            (Stage::Serving, Commit)
-                if planted::is(Bug::FollowerShowsProposals) && packet.zxid <= state.replica.committed() =>
-            {
-                Ok(())
-            }
-            (Stage::Serving, HandOver) => {
-                let data = packet.data.as_deref().unwrap_or_default();
-                quorum::LeaderTransfer::decode(data)
-                    .map(|transfer| out.leader_transfer = Some(transfer))
-                    .map_err(|error| format!("HANDOVER cannot be read: {error}"))
-            }
-            (Stage::Serving, Commit) if !self.observer => self.on_commit(packet.zxid, state),
-            (Stage::Serving, Ack) if self.in_batches && !self.observer => {
-                self.leader_has = packet.zxid.max(self.leader_has);
+            Ack if self.in_batches && !self.observer => {
+                self.leader_has = zxid.max(self.leader_has);
                 self.commit_with_leader(state);
-                Ok(())
             }
-            (Stage::Serving, Inform) => {
-                let zxid = packet.zxid;
-                self.on_proposal(packet, out).and_then(|()| self.commit_oldest(zxid, state))
+            Inform => {
+                self.on_proposal(packet, out)?;
+                self.commit_oldest(zxid, state)?;
             }
-            (Stage::Serving, CommitAndActivate) if self.observer => Ok(()),
-            (Stage::Serving, CommitAndActivate | InformAndActivate) => {
-                let zxid = packet.zxid;
-                self.activation(packet, out).and_then(|leader| {
-                    out.activated.push((zxid, leader));
-                    self.activate_pending(zxid, leader, out);
-                    self.commit(zxid, state)
-                })
+            CommitAndActivate | InformAndActivate => {
+                let leader = self.activation(packet, out)?;
+                out.activated.push((zxid, leader));
+                self.activate_pending(zxid, leader, out);
+                self.commit(zxid, state)?;
             }
-            // Packets for observers that a follower ignores, and the other way round.
-            (Stage::Serving, Proposal | Commit) => Ok(()),
-            (Stage::Serving, Sync) if state.replica.synced() => Ok(()),
-            (Stage::Serving, Revalidate) => quorum::decode_revalidated(packet.data.as_deref().unwrap_or_default())
-                .map(|(session, valid)| state.replica.revalidated(session, valid))
-                .map_err(|error| format!("REVALIDATE cannot be read: {error}")),
-            (stage, Ping)
-                if self.is_established() || matches!(stage, Stage::AwaitsUpToDate | Stage::Syncing { .. }) =>
-            {
-                state.replica.support_keeper(keeper_support(&packet));
-                let data = quorum::encode_touches(state.replica.take_touched());
-                self.send(&Packet::with(Ping, packet.zxid, data), out);
-                Ok(())
+            NewLeader => self.on_next_epoch(zxid, out)?,
+            HandOver => {
+                let transfer = LeaderTransfer::decode(packet.data.as_deref().unwrap_or_default())
+                    .map_err(|error| format!("HANDOVER cannot be read: {error}"))?;
+                out.leader_transfer = Some(transfer);
             }
-            (stage, kind) => Err(format!("unexpected {kind:?} {} at stage {stage:?}", packet.zxid)),
-        };
-        if let Err(why) = result {
-            self.fail(out, why);
+            Sync if state.replica.synced() => {}
+            Revalidate => {
+                let (session, valid) = quorum::decode_revalidated(packet.data.as_deref().unwrap_or_default())
+                    .map_err(|error| format!("REVALIDATE cannot be read: {error}"))?;
+                state.replica.revalidated(session, valid);
+            }
+            Ping => self.on_ping(&packet, state, out),
+            _ => return Err(self.unexpected(&packet)),
         }
+        Ok(())
+    }
+
+    #[cold]
+    fn unexpected(&self, packet: &Packet) -> Reason {
+        format!("unexpected {:?} {} at stage {:?}", packet.kind, packet.zxid, self.stage)
+    }
+
+    fn on_ping(&self, packet: &Packet, state: &mut State<'_>, out: &mut LearnerOutput) {
+        state.replica.support_keeper(keeper_support(packet));
+        let data = quorum::encode_touches(state.replica.take_touched());
+        self.send(&Packet::with(PacketKind::Ping, packet.zxid, data), out);
     }
 
     fn on_leader_info(&mut self, packet: &Packet, out: &mut LearnerOutput) -> Result<(), Reason> {
@@ -1151,10 +1195,6 @@ impl Learner {
     fn drop_tree(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
         self.take_over(DataTree::with_types(state.replica.data_tree().extended_types()), state);
         out.effects.push(Effect::DropTree);
-    }
-
-    fn serves_as_observer(&self) -> bool {
-        self.observer && self.stage == Stage::Serving
     }
 
     fn send(&self, packet: &Packet, out: &mut LearnerOutput) {

@@ -172,7 +172,6 @@ pub struct Member {
 impl Member {
     /// Reads the line `key=value`, as in `server.1=host:2888:3888;2181`.
     pub fn parse(key: &str, value: &str) -> Result<Member, QuorumError> {
-        let error = |what: String| QuorumError::new(key, what, "");
         let id = ServerId(number(key, key.strip_prefix("server.").unwrap_or_default())?);
         if id.0 < 0 {
             return Err(QuorumError::new(key, format!("{id} is not a valid server id"), "a whole number from 0"));
@@ -205,16 +204,14 @@ impl Member {
             if !is_host(host) {
                 return Err(wrong_form());
             }
-            let peer_port = |text: &str| match text.parse::<i64>() {
-                Err(_) => Err(error(format!("Address unresolved: {host}:{text}"))),
-                Ok(_) => port(key, text),
-            };
-            let quorum_port = peer_port(quorum)?;
-            let election_port = peer_port(election)?;
+
+            let quorum_port = peer_port(key, host, quorum)?;
+            let election_port = peer_port(key, host, election)?;
             if quorum_port == election_port {
-                return Err(error(format!(
+                let what = format!(
                     "Client and election port must be different! Please update the configuration file on server.{id}"
-                )));
+                );
+                return Err(QuorumError::new(key, what, ""));
             }
             if let Some(word) = word {
                 let unknown =
@@ -269,6 +266,13 @@ fn split_address(text: &str) -> Option<Vec<&str>> {
 /// Reads a number as Java does. The error has Java's words.
 pub(super) fn number(key: &str, text: &str) -> Result<i64, QuorumError> {
     text.parse().map_err(|_| QuorumError::new(key, format!("For input string: {text:?}"), "a whole number"))
+}
+
+fn peer_port(key: &str, host: &str, text: &str) -> Result<u16, QuorumError> {
+    if text.parse::<i64>().is_err() {
+        return Err(QuorumError::new(key, format!("Address unresolved: {host}:{text}"), ""));
+    }
+    port(key, text)
 }
 
 fn port(key: &str, text: &str) -> Result<u16, QuorumError> {

@@ -391,15 +391,7 @@ impl Peer {
             self.times.away(now);
         }
         match event {
-            Event::Durable(_) | Event::EpochsSaved if self.unconfigured > 0 => {
-                if let Event::Durable(zxid) = &event
-                    && let Some(Event::Durable(held)) = self.held.last_mut()
-                {
-                    *held = (*held).max(*zxid);
-                } else {
-                    self.held.push(event);
-                }
-            }
+            Event::Durable(_) | Event::EpochsSaved if self.unconfigured > 0 => self.hold_until_configured(event),
             Event::Request(OrderingRequest::Lease(request)) => self.request_lease(request),
             Event::Request(ask) => self.on_ask(now, wall, ask),
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
@@ -413,92 +405,30 @@ impl Peer {
             Event::LeaseGranted(token) => self.on_early_grant(token),
             Event::LeaderConnected(link) => self.on_leader_connected(now, wall, link),
             Event::LeaderUnreachable(why) => self.on_dial_failed(now, &why),
-            Event::LearnerConnected(link) => match &mut self.role {
-                Role::Leading(leading) => leading.leader.connected(now, link),
-                Role::Following(following) if following.observers.is_some() => {
-                    if let Some(observers) = &mut following.observers {
-                        observers.connected(now, link);
-                    }
-                }
-                _ => self.output.effects.push(Effect::Close(link, "this server does not lead".to_owned())),
-            },
+            Event::LearnerConnected(link) => self.on_learner_connected(now, link),
             Event::Packet(link, packet) => self.on_packet(now, wall, link, packet, Vec::new()),
             Event::Writes(link, packet, precomputed) => self.on_packet(now, wall, link, packet, precomputed),
-            Event::Progress(link) => match &mut self.role {
-                Role::Leading(leading) => leading.leader.progressed(now, link),
-                Role::Following(following) if following.learner.link() == link => following.learner.progressed(now),
-                Role::Following(following) => {
-                    if let Some(it) = &mut following.observers {
-                        it.progressed(now, link);
-                    }
-                }
-                _ => {}
-            },
+            Event::Progress(link) => self.on_progress(now, link),
             Event::SnapshotReceived(link, mut data_tree) => {
                 data_tree.set_extended_types(self.ordering.extended_types);
                 self.as_learner(link, |learner, state, out| learner.snapshot_received(now, *data_tree, state, out));
             }
             Event::LinkLost(link, why) => self.on_link_lost(now, link, &why),
-            Event::Durable(zxid) => {
-                self.durable = zxid.max(self.durable);
-                self.tell_if_caught_up();
-                match &mut self.role {
-                    Role::Leading(leading) => leading.leader.durable(zxid),
-                    Role::Following(following) => {
-                        let link = following.learner.link();
-                        self.as_learner(link, |learner, state, out| learner.durable(zxid, state, out));
-                    }
-                    _ => self.look_when_settled(),
-                }
-            }
+            Event::Durable(zxid) => self.on_durable(zxid),
             Event::EpochsSaved => self.on_epochs_saved(now, wall),
             Event::EpochsUnsaved => self.on_epochs_unsaved(),
             Event::Reloaded(mut data_tree, differs) => {
                 data_tree.set_extended_types(self.ordering.extended_types);
                 self.on_reloaded(now, *data_tree, differs);
             }
-            Event::HistoryLost => {
-                // The tree of this role is useless too. `disk_work` delays the next election.
-                if matches!(self.role, Role::Following(_)) {
-                    self.end_role("the history on disk is unusable");
-                }
-                self.let_clients_go("the history on disk is unusable");
-                self.disk_work.end();
-                self.appended = Zxid::ZERO;
-                self.durable = Zxid::ZERO;
-                self.integrity.reset(DataCondition::Lost);
-                self.guard.forget();
-                // As on disk.
-                self.epochs.current = Epoch::default();
-                self.log_begins_again();
-                self.succession.appoint(None);
-                self.history = History::new(Zxid::ZERO, self.settings.history);
-                self.settle_with(DataTree::with_types(self.ordering.extended_types));
-                self.look_when_settled();
-            }
+            Event::HistoryLost => self.on_history_lost(),
             Event::Truncated => self.on_rolled_back(now),
             Event::Installed => self.on_installed(),
-            Event::Configured => {
-                self.unconfigured -= 1;
-                if self.unconfigured == 0 {
-                    for event in std::mem::take(&mut self.held) {
-                        self.handle(now, wall, event);
-                    }
-                    self.as_leader(now, wall, |leader, _, out| leader.config_saved(now, out));
-                }
-            }
+            Event::Configured => self.on_configured(now, wall),
             Event::Renamed(version) => self.as_leader(now, wall, |leader, _, _| leader.renamed(version)),
-            Event::Adopted(config) => {
-                let mut view = self.view.clone();
-                if view.activate(config) {
-                    self.configure(view);
-                }
-            }
+            Event::Adopted(config) => self.on_adopted(config),
             Event::Leave => self.on_leave(now),
-            Event::Stored(told) => {
-                let after = self.stored.map_or(told.after, |stored| stored.after.max(told.after));
-                self.stored = Some(Stored { after, ..told });
-            }
+            Event::Stored(stored) => self.on_stored(stored),
             Event::Left => self.leaving = Some(ShutdownPhase::Left),
             Event::SkipEpochs(epoch) => self.skip_epochs(epoch),
             Event::RestoreBackup(data_tree) => self.begin_again(data_tree),
@@ -507,6 +437,96 @@ impl Peer {
                 self.on_tick(now, wall);
             }
         }
+    }
+
+    fn hold_until_configured(&mut self, event: Event) {
+        if let Event::Durable(zxid) = &event
+            && let Some(Event::Durable(held)) = self.held.last_mut()
+        {
+            *held = (*held).max(*zxid);
+        } else {
+            self.held.push(event);
+        }
+    }
+
+    fn on_configured(&mut self, now: Instant, wall: WallMs) {
+        self.unconfigured -= 1;
+        if self.unconfigured == 0 {
+            for event in std::mem::take(&mut self.held) {
+                self.handle(now, wall, event);
+            }
+            self.as_leader(now, wall, |leader, _, out| leader.config_saved(now, out));
+        }
+    }
+
+    fn on_adopted(&mut self, config: QuorumVerifier) {
+        let mut view = self.view.clone();
+        if view.activate(config) {
+            self.configure(view);
+        }
+    }
+
+    fn on_learner_connected(&mut self, now: Instant, link: LearnerLinkId) {
+        if let Role::Leading(leading) = &mut self.role {
+            leading.leader.connected(now, link);
+        } else if let Role::Following(following) = &mut self.role
+            && let Some(observers) = &mut following.observers
+        {
+            observers.connected(now, link);
+        } else {
+            self.output.effects.push(Effect::Close(link, "this server does not lead".to_owned()));
+        }
+    }
+
+    fn on_progress(&mut self, now: Instant, link: LearnerLinkId) {
+        match &mut self.role {
+            Role::Leading(leading) => leading.leader.progressed(now, link),
+            Role::Following(following) if following.learner.link() == link => following.learner.progressed(now),
+            Role::Following(following) => {
+                if let Some(it) = &mut following.observers {
+                    it.progressed(now, link);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_durable(&mut self, zxid: Zxid) {
+        self.durable = zxid.max(self.durable);
+        self.tell_if_caught_up();
+        match &mut self.role {
+            Role::Leading(leading) => leading.leader.durable(zxid),
+            Role::Following(following) => {
+                let link = following.learner.link();
+                self.as_learner(link, |learner, state, out| learner.durable(zxid, state, out));
+            }
+            _ => self.look_when_settled(),
+        }
+    }
+
+    fn on_stored(&mut self, told: Stored) {
+        let after = self.stored.map_or(told.after, |stored| stored.after.max(told.after));
+        self.stored = Some(Stored { after, ..told });
+    }
+
+    fn on_history_lost(&mut self) {
+        // The tree of this role is useless too. `disk_work` delays the next election.
+        if matches!(self.role, Role::Following(_)) {
+            self.end_role("the history on disk is unusable");
+        }
+        self.let_clients_go("the history on disk is unusable");
+        self.disk_work.end();
+        self.appended = Zxid::ZERO;
+        self.durable = Zxid::ZERO;
+        self.integrity.reset(DataCondition::Lost);
+        self.guard.forget();
+        // As on disk.
+        self.epochs.current = Epoch::default();
+        self.log_begins_again();
+        self.succession.appoint(None);
+        self.history = History::new(Zxid::ZERO, self.settings.history);
+        self.settle_with(DataTree::with_types(self.ordering.extended_types));
+        self.look_when_settled();
     }
 
     fn on_link_lost(&mut self, now: Instant, link: LearnerLinkId, why: &str) {

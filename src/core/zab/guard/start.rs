@@ -88,18 +88,7 @@ impl Evidence {
         } else if before == Trust::Misplaced && identity.owner == Some(me) && identity.has_id() {
             identity.trust = Trust::Intact;
         }
-        let mut other_owner = identity.owner.filter(|owner| *owner != me);
-        if planted::is(Bug::OwnerIgnored) {
-            other_owner = None;
-        }
-
-        let misplaced = match &self.foreign_file {
-            Some(file) if identity.has_id() => {
-                identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };
-                Some(format!("This server has not written {file}"))
-            }
-            _ => other_owner.map(|owner| format!("The data is that of server {owner}")),
-        };
+        let misplaced = self.check_owner(me, &mut identity);
         if misplaced.is_some() && identity.trust.is_trusted() {
             identity.trust = Trust::Misplaced;
             why = misplaced;
@@ -118,5 +107,21 @@ impl Evidence {
         assert!(epoch <= self.position.epoch, "a start never raises the epoch");
         assert!(why.is_none() || !identity.trust.is_trusted(), "a finding leads to doubt");
         Judgement { identity, positions, epoch, why }
+    }
+
+    /// Why the data may be another server's. A file of unknown origin also removes the ensemble's id from `identity`.
+    fn check_owner(&self, me: ServerId, identity: &mut Identity) -> Option<String> {
+        let mut other_owner = identity.owner.filter(|owner| *owner != me);
+        if planted::is(Bug::OwnerIgnored) {
+            other_owner = None;
+        }
+
+        match &self.foreign_file {
+            Some(file) if identity.has_id() => {
+                *identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };
+                Some(format!("This server has not written {file}"))
+            }
+            _ => other_owner.map(|owner| format!("The data is that of server {owner}")),
+        }
     }
 }

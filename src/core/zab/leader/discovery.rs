@@ -53,23 +53,8 @@ impl Leader {
     ) -> Result<(), Reason> {
         let info = LearnerInfo::decode(packet.data.as_deref().unwrap_or_default())
             .map_err(|error| format!("its first packet cannot be read: {error}"))?;
-        if info.protocol_version < quorum::PROTOCOL_VERSION {
-            return Err(format!("its protocol version {:x} is too old", info.protocol_version));
-        }
-        if self.has_resigned() {
-            return Err("another server takes over".to_owned());
-        }
-        if info.config_version > self.view.current().version() {
-            return Err(format!("it has a newer configuration, version {:x}", info.config_version));
-        }
+        self.check_learner_info(&info)?;
         let sid = ServerId(info.sid);
-        if sid == ServerId::NOBODY {
-            return Err("it sent no server id".to_owned());
-        }
-        if sid == self.settings.id {
-            // Its acknowledgements would count as this server's own.
-            return Err("it has the same id as this server: is myid the same on two servers?".to_owned());
-        }
         self.admit_process(now, sid, LearnerInfo::process(packet.data.as_deref().unwrap_or_default()))?;
         let observer = packet.kind == PacketKind::ObserverInfo;
         // The same server has connected again, so its old connection is obsolete.
@@ -78,15 +63,7 @@ impl Leader {
         for old in old {
             self.refuse(old, "the same server has connected again".to_owned(), out);
         }
-        let learner = self.learners.get_mut(&link).expect("looked up by the caller");
-        learner.sid = sid;
-        learner.observer = observer;
-        learner.stage = Stage::WaitsForEpoch;
-        learner.kind = info.kind;
-        learner.knows_keeper = info.knows_keeper;
-        learner.knows_batches = info.knows_batches;
-        self.note_keeper(sid, info.knows_keeper);
-        self.note_release(sid, info.kind == PeerKind::Apache3_4);
+        self.register_learner(link, &info, observer);
         let accepted = Epoch(packet.zxid.epoch());
         if accepted >= Epoch::MAX || accepted.0.saturating_sub(self.epoch.0) > EPOCHS_AHEAD_MAX {
             let mine = self.epoch;
@@ -115,23 +92,59 @@ impl Leader {
                     && self.view.current().member(sid).is_some()
                     && (!observer || info.kind.is_apache()) =>
             {
-                match self.diverged.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) {
-                    Some(current) => {
-                        tracing::error!(
-                            "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers \
-                             have lost their data, server {sid} may have the only copy. It stays out, and its data is \
-                             unchanged. Stop it now, and copy its data directories. Then see \"A server \
-                             stays out\" in docs/troubleshooting.md",
-                            self.epoch
-                        );
-                        self.announce_epoch(link, out);
-                    }
-                    None => self.make_room_for_epoch(accepted, sid, out),
-                }
+                self.on_later_epoch(link, sid, accepted, out);
             }
             _ => self.announce_epoch(link, out),
         }
         Ok(())
+    }
+
+    fn register_learner(&mut self, link: LearnerLinkId, info: &LearnerInfo, observer: bool) {
+        let sid = ServerId(info.sid);
+        let learner = self.learner(link);
+        learner.sid = sid;
+        learner.observer = observer;
+        learner.stage = Stage::WaitsForEpoch;
+        learner.kind = info.kind;
+        learner.knows_keeper = info.knows_keeper;
+        learner.knows_batches = info.knows_batches;
+        self.note_keeper(sid, info.knows_keeper);
+        self.note_release(sid, info.kind == PeerKind::Apache3_4);
+    }
+
+    fn check_learner_info(&self, info: &LearnerInfo) -> Result<(), Reason> {
+        if info.protocol_version < quorum::PROTOCOL_VERSION {
+            return Err(format!("its protocol version {:x} is too old", info.protocol_version));
+        }
+        if self.has_resigned() {
+            return Err("another server takes over".to_owned());
+        }
+        if info.config_version > self.view.current().version() {
+            return Err(format!("it has a newer configuration, version {:x}", info.config_version));
+        }
+        let sid = ServerId(info.sid);
+        if sid == ServerId::NOBODY {
+            return Err("it sent no server id".to_owned());
+        }
+        if sid == self.settings.id {
+            // Its acknowledgements would count as this server's own.
+            return Err("it has the same id as this server: is myid the same on two servers?".to_owned());
+        }
+        Ok(())
+    }
+
+    /// A member has accepted a later epoch than that of this established leader.
+    fn on_later_epoch(&mut self, link: LearnerLinkId, sid: ServerId, accepted: Epoch, out: &mut LeaderOutput) {
+        let Some(current) = self.diverged.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) else {
+            return self.make_room_for_epoch(accepted, sid, out);
+        };
+        tracing::error!(
+            "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers have lost \
+             their data, server {sid} may have the only copy. It stays out, and its data is unchanged. Stop it now, \
+             and copy its data directories. Then see \"A server stays out\" in docs/troubleshooting.md",
+            self.epoch
+        );
+        self.announce_epoch(link, out);
     }
 
     /// A member of the ensemble has accepted an epoch beyond this one, so it must not follow this leader. Either it was

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Phase, ReconfigProgress, Stage, SyncSources, send};
+use super::{Leader, LeaderOutput, Learner, Phase, ReconfigProgress, Stage, SyncSources, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{self, Packet, PacketKind, TreeDigest};
 use crate::types::{Instant, ServerId, Zxid};
@@ -94,7 +94,7 @@ impl Leader {
         if let Some(acked) = self.acked.get_mut(&sid) {
             *acked = given.min(*acked);
         }
-        let SyncSources { history, visible, stored, .. } = past;
+        let SyncSources { history, stored, .. } = past;
         let plan = match history.plan_across_epochs(last) {
             _ if keeps_all => history.plan(newest),
             // Apache's learners do not check the result of a TRUNC.
@@ -108,6 +108,21 @@ impl Leader {
             "Synchronizing with Learner sid: {} peerLastZxid={last} lastProcessedZxid={newest}: {plan}",
             sid.0
         );
+        self.send_plan(now, link, plan, last, past, out);
+    }
+
+    /// Sends what `plan` prescribes for a learner whose log ends at `last`, followed by NEWLEADER.
+    fn send_plan(
+        &mut self,
+        now: Instant,
+        link: LearnerLinkId,
+        plan: SyncPlan,
+        last: Zxid,
+        past: SyncSources<'_>,
+        out: &mut LeaderOutput,
+    ) {
+        let SyncSources { history, visible, .. } = past;
+        let newest = self.committed;
         let mut packets = Vec::new();
         let from = match plan {
             SyncPlan::Diff { from } => {
@@ -143,19 +158,25 @@ impl Leader {
             }
         };
         effect::send_committed(link, history.from(from), &mut packets, &mut out.effects);
+        self.put_new_leader(link, &mut packets);
+        out.effects.push(Effect::Send(link, packets.into()));
+    }
+
+    /// Appends NEWLEADER, and the outstanding proposals that the learner lacks.
+    fn put_new_leader(&self, link: LearnerLinkId, packets: &mut Vec<u8>) {
+        let Learner { observer, given, .. } = self.learners[&link];
         // This configuration takes effect at UPTODATE, which waits for the commit of `given`. A later reconfiguration
         // reaches the learner as a proposal instead.
         let changing =
             self.phase == Phase::Broadcast && self.view.pending().is_some_and(|pending| pending.version() > given.0);
         let config = if changing { self.view.current() } else { self.view.last_seen() }.to_string();
-        quorum::put(&mut packets, PacketKind::NewLeader, self.epoch.zxid(), Some(config.as_bytes()), &[]);
+        quorum::put(packets, PacketKind::NewLeader, self.epoch.zxid(), Some(config.as_bytes()), &[]);
         // Outstanding transactions belong to this epoch, not to the history before it. Apache sends them before
         // NEWLEADER, but its learners before 3.8.1 drop them there and fail at the COMMIT that follows
         // (ZOOKEEPER-4394).
         for (zxid, payload) in self.outstanding.iter().filter(|(zxid, _)| !observer && *zxid > given) {
-            quorum::put(&mut packets, PacketKind::Proposal, *zxid, Some(payload), &[]);
+            quorum::put(packets, PacketKind::Proposal, *zxid, Some(payload), &[]);
         }
-        out.effects.push(Effect::Send(link, packets.into()));
     }
 
     pub(super) fn establish_with_quorum(&mut self, now: Instant, out: &mut LeaderOutput) {

@@ -204,52 +204,13 @@ impl Peer {
             self.configure(view);
         }
         for effect in effects {
-            match &effect {
-                Effect::SaveEpochs(epochs) => self.epochs = *epochs,
-                Effect::Truncate { .. } if self.held_until.is_some() => {
-                    // Another leader has continued, so reads would be stale. They wait too.
-                    self.output.effects.push(Effect::Hold(Instant::default()));
-                }
-                Effect::DropTree => self.mind_held_clients(),
-                _ => {}
-            }
-            let effect = match effect {
-                Effect::Install(source) if self.integrity.differs() => Effect::InstallAndKeep(source),
-                effect => effect,
-            };
-            self.disk_work.emit(effect, &mut self.output.effects);
+            self.emit_for_learner(effect);
         }
         if established {
             self.mind_held_clients();
-        }
-        if let Role::Following(following) = &mut self.role
-            && established
-            && failed.is_none()
-        {
-            self.backoff.leader_found();
-            let Following { learner, replica, observers, master, .. } = following.as_mut();
-            self.masters.found(learner.leader());
-            self.held_until = None;
-            self.is_after_suspicion = false;
-            self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
-            self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
-            let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));
-            let proposed = learner.proposed();
-            if goes_on && (learner.is_observer() || replica.follows_apache()) {
-                replica.close_undecided(&proposed);
+            if failed.is_none() {
+                self.begin_serving();
             }
-            replica.link_changed(*master != learner.leader(), goes_on && replica.follows_apache());
-            replica.resend_requests(&proposed);
-            replica.set_config(&self.view.current().to_string(), Zxid(self.view.current().version()));
-            let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
-            self.output.effects.push(Effect::Serve(mode, replica.tree().clone(), learner.epoch()));
-            self.times.serves(self.at.0, mode);
-            if self.settings.observing.masters && mode == Mode::Following {
-                *observers = Some(ObserverMaster::new(self.settings, learner.epoch(), self.history.newest()));
-                self.output.effects.push(Effect::Listen(MasterPort::ObserverMaster));
-            }
-            let zxid = replica.committed();
-            self.catch_up_from(zxid);
         }
         if let Some(why) = failed {
             self.succession.appoint(appointed);
@@ -263,5 +224,51 @@ impl Peer {
             self.succession.transfer_received(self.at.0, master, transfer);
             self.end_role(&why);
         }
+    }
+
+    fn emit_for_learner(&mut self, effect: Effect) {
+        match &effect {
+            Effect::SaveEpochs(epochs) => self.epochs = *epochs,
+            Effect::Truncate { .. } if self.held_until.is_some() => {
+                // Another leader has continued, so reads would be stale. They wait too.
+                self.output.effects.push(Effect::Hold(Instant::default()));
+            }
+            Effect::DropTree => self.mind_held_clients(),
+            _ => {}
+        }
+        let effect = match effect {
+            Effect::Install(source) if self.integrity.differs() => Effect::InstallAndKeep(source),
+            effect => effect,
+        };
+        self.disk_work.emit(effect, &mut self.output.effects);
+    }
+
+    /// The learner is up to date, so the server starts to serve clients, or continues.
+    fn begin_serving(&mut self) {
+        let Role::Following(following) = &mut self.role else { return };
+        self.backoff.leader_found();
+        let Following { learner, replica, observers, master, .. } = following.as_mut();
+        self.masters.found(learner.leader());
+        self.held_until = None;
+        self.is_after_suspicion = false;
+        self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
+        self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
+        let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));
+        let proposed = learner.proposed();
+        if goes_on && (learner.is_observer() || replica.follows_apache()) {
+            replica.close_undecided(&proposed);
+        }
+        replica.link_changed(*master != learner.leader(), goes_on && replica.follows_apache());
+        replica.ask_again(&proposed);
+        replica.set_config(&self.view.current().to_string(), Zxid(self.view.current().version()));
+        let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
+        self.output.effects.push(Effect::Serve(mode, replica.tree().clone(), learner.epoch()));
+        self.times.serves(self.at.0, mode);
+        if self.settings.observing.masters && mode == Mode::Following {
+            *observers = Some(ObserverMaster::new(self.settings, learner.epoch(), self.history.newest()));
+            self.output.effects.push(Effect::Listen(MasterPort::ObserverMaster));
+        }
+        let zxid = replica.committed();
+        self.catch_up_from(zxid);
     }
 }

@@ -20,91 +20,14 @@ impl Peer {
             self.backoff.elected_in_vain(self.settings.id);
         }
         self.times.role_ended();
-        let mut reload = false;
         if self.is_observer() && !self.succession.is_decided() {
             self.backoff.pause(self.masters.election_pause_ms());
         }
         self.all_committed = false;
+        let reload = matches!(&self.role, Role::Following(following) if following.learner.differs_from_disk());
         let replica = match std::mem::replace(&mut self.role, Role::Changing) {
-            Role::Leading(leading) => {
-                let Leading { mut leader, state, full, wait, .. } = *leading;
-                let has_resigned = leader.has_resigned();
-                let reads_until = leader.reads_until(self.at.0);
-                let unconfirmed = leader.take_own_answers();
-                tracing::info!("Shutdown Leader! reason: {why}");
-                // Before its followers notice. They would choose it again while it stops, or waits for its disk.
-                self.output.effects.push(Effect::Resign);
-                if planted::is(Bug::StoppedLeaderFollowed) && self.leaving.is_some() {
-                    self.output.effects.pop();
-                }
-                for link in leader.links() {
-                    self.output.effects.push(Effect::Close(link, "the leader steps down".to_owned()));
-                }
-                self.output.effects.push(Effect::Unlisten);
-                self.succession.appoint(leader.appointed());
-                self.lacks_keeper = leader.keeper_support() != KeeperSupport::Everywhere;
-                self.all_committed = led && leader.committed() == leader.last_proposed();
-                for (zxid, payload) in leader.into_outstanding() {
-                    self.history.push(zxid, payload);
-                }
-                match state {
-                    LeaderState::Waiting(replica) => replica,
-                    LeaderState::Ordering(mut pipeline) => {
-                        self.all_committed &= !pipeline.has_proposals();
-                        self.log_unproposed(&mut pipeline);
-                        let asked = pipeline.take_learner_replies().into_iter().map(|(_, answer)| answer);
-                        let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
-                        let mut deferred = pipeline.take_deferred();
-                        if has_resigned {
-                            // Earlier requests of their connections may have been turned away.
-                            for ask in deferred.drain(..) {
-                                self.turn_away(&ask);
-                            }
-                        }
-                        let demoted = pipeline.into_demoted();
-                        let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
-                        let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
-                        for ask in waiting.flatten().chain(deferred) {
-                            replica.adopt_request(self.at.0, ask);
-                        }
-                        self.output.answers.extend(replica.take_replies());
-                        self.forwarded_to = None;
-                        self.hold_clients(&mut replica, reads_until);
-                        replica
-                    }
-                }
-            }
-            Role::Following(following) => {
-                let Following { mut learner, mut replica, master, observers, .. } = *following;
-                tracing::info!("Shutdown Follower: {why}");
-                self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
-                if let Some(mut observers) = observers {
-                    observers.tell(replica.take_learner_replies(), &self.history, &mut self.output.effects);
-                    let closed =
-                        observers.links().map(|link| Effect::Close(link, "this server stopped following".to_owned()));
-                    self.output.effects.extend(closed);
-                    self.output.effects.push(Effect::Unlisten);
-                }
-                reload = learner.differs_from_disk();
-                self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
-                if replica.serves() {
-                    self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
-                    self.output.batches.extend(replica.take_batch());
-                    self.output.answers.extend(replica.take_replies());
-                    replica.lose_leader();
-                    let id = learner.leader();
-                    let epoch = learner.epoch();
-                    self.forwarded_to = Some(LostLeader { id, epoch, was_relayed: master != id });
-                    self.hold_clients(&mut replica, learner.reads_until());
-                }
-                self.all_committed = learner.has_all_committed();
-                for proposal in learner.take_uncommitted() {
-                    replica.commit(&proposal.decode());
-                    self.history.push(proposal.zxid, proposal.payload);
-                }
-                self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
-                replica
-            }
+            Role::Leading(leading) => self.end_leading(*leading, led, why),
+            Role::Following(following) => self.end_following(*following, why),
             Role::Settling(replica) | Role::Looking(replica) | Role::Dialing(replica, _) => {
                 tracing::info!("No leader yet: {why}");
                 replica
@@ -119,6 +42,86 @@ impl Peer {
             self.disk_work.emit(Effect::Reload, &mut self.output.effects);
         }
         self.look_when_settled();
+    }
+
+    /// `led`: the leader was established.
+    fn end_leading(&mut self, leading: Leading, led: bool, why: &str) -> Box<Replica> {
+        let Leading { mut leader, state, full, wait, .. } = leading;
+        let has_resigned = leader.has_resigned();
+        let reads_until = leader.reads_until(self.at.0);
+        let unconfirmed = leader.take_own_answers();
+        tracing::info!("Shutdown Leader! reason: {why}");
+        // Before its followers notice. They would choose it again while it stops, or waits for its disk.
+        self.output.effects.push(Effect::Resign);
+        if planted::is(Bug::StoppedLeaderFollowed) && self.leaving.is_some() {
+            self.output.effects.pop();
+        }
+        for link in leader.links() {
+            self.output.effects.push(Effect::Close(link, "the leader steps down".to_owned()));
+        }
+        self.output.effects.push(Effect::Unlisten);
+        self.succession.appoint(leader.appointed());
+        self.lacks_keeper = leader.keeper_support() != KeeperSupport::Everywhere;
+        self.all_committed = led && leader.committed() == leader.last_proposed();
+        for (zxid, payload) in leader.into_outstanding() {
+            self.history.push(zxid, payload);
+        }
+        let mut pipeline = match state {
+            LeaderState::Waiting(replica) => return replica,
+            LeaderState::Ordering(pipeline) => pipeline,
+        };
+        self.all_committed &= !pipeline.has_proposals();
+        self.log_unproposed(&mut pipeline);
+        let asked = pipeline.take_learner_replies().into_iter().map(|(_, answer)| answer);
+        let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
+        let mut deferred = pipeline.take_deferred();
+        if has_resigned {
+            // Earlier requests of their connections may have been turned away.
+            for ask in deferred.drain(..) {
+                self.turn_away(&ask);
+            }
+        }
+        let demoted = pipeline.into_demoted();
+        let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
+        let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
+        for ask in waiting.flatten().chain(deferred) {
+            replica.adopt_request(self.at.0, ask);
+        }
+        self.output.answers.extend(replica.take_replies());
+        self.forwarded_to = None;
+        self.hold_clients(&mut replica, reads_until);
+        replica
+    }
+
+    fn end_following(&mut self, following: Following, why: &str) -> Box<Replica> {
+        let Following { mut learner, mut replica, master, observers, .. } = following;
+        tracing::info!("Shutdown Follower: {why}");
+        self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
+        if let Some(mut observers) = observers {
+            observers.tell(replica.take_learner_replies(), &self.history, &mut self.output.effects);
+            let closed = observers.links().map(|link| Effect::Close(link, "this server stopped following".to_owned()));
+            self.output.effects.extend(closed);
+            self.output.effects.push(Effect::Unlisten);
+        }
+
+        self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
+        if replica.serves() {
+            self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
+            self.output.batches.extend(replica.take_batch());
+            self.output.answers.extend(replica.take_replies());
+            replica.lose_leader();
+            let id = learner.leader();
+            let epoch = learner.epoch();
+            self.forwarded_to = Some(LostLeader { id, epoch, was_relayed: master != id });
+            self.hold_clients(&mut replica, learner.reads_until());
+        }
+        self.all_committed = learner.has_all_committed();
+        for proposal in learner.take_uncommitted() {
+            replica.commit(&proposal.decode());
+            self.history.push(proposal.zxid, proposal.payload);
+        }
+        self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
+        replica
     }
 
     pub(super) fn look_when_settled(&mut self) {

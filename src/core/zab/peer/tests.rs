@@ -398,25 +398,7 @@ impl Cluster {
             Action::Elect(elections::Event::Port(links::Event::RelayGrant(to, _))) => {
                 self.server(to.0).relayed_grants += 1;
             }
-            Action::Send(link, Outgoing::Bytes(bytes)) => self.send(id, link, Sent::Bytes(bytes)),
-            Action::Send(link, Outgoing::Snapshot(source)) => self.send(id, link, Sent::Snapshot(source)),
-            Action::Send(link, Outgoing::Log(StoredDiff { packet, after, through, .. })) => {
-                let log = &self.servers[&id].disk.log;
-                assert!(log.iter().any(|(zxid, _)| *zxid == after), "{after} is not in the log");
-                let mut packets = packet.to_vec();
-                for (zxid, payload) in log.iter().filter(|(zxid, _)| *zxid > after && *zxid <= through) {
-                    quorum::put_committed(&mut packets, *zxid, payload);
-                }
-                self.logs_sent.push((after, through));
-                self.send(id, link, Sent::Bytes(packets.into()));
-            }
-            Action::Send(link, Outgoing::Committed(transactions)) => {
-                let mut packets = Vec::new();
-                for (zxid, payload) in &transactions {
-                    quorum::put_committed(&mut packets, *zxid, payload);
-                }
-                self.send(id, link, Sent::Bytes(packets.into()));
-            }
+            Action::Send(link, outgoing) => self.send_outgoing(id, link, outgoing),
             Action::Close(link, _) => {
                 if let Some(link) = self.links.get_mut(&link) {
                     link.open = false;
@@ -448,6 +430,30 @@ impl Cluster {
             Action::Elect(_) | Action::Announce(..) | Action::Backfill(_) | Action::DropTree => {}
         }
         None
+    }
+
+    fn send_outgoing(&mut self, id: i64, link: LearnerLinkId, outgoing: Outgoing) {
+        match outgoing {
+            Outgoing::Bytes(bytes) => self.send(id, link, Sent::Bytes(bytes)),
+            Outgoing::Snapshot(source) => self.send(id, link, Sent::Snapshot(source)),
+            Outgoing::Log(StoredDiff { packet, after, through, .. }) => {
+                let log = &self.servers[&id].disk.log;
+                assert!(log.iter().any(|(zxid, _)| *zxid == after), "{after} is not in the log");
+                let mut packets = packet.to_vec();
+                for (zxid, payload) in log.iter().filter(|(zxid, _)| *zxid > after && *zxid <= through) {
+                    quorum::put_committed(&mut packets, *zxid, payload);
+                }
+                self.logs_sent.push((after, through));
+                self.send(id, link, Sent::Bytes(packets.into()));
+            }
+            Outgoing::Committed(transactions) => {
+                let mut packets = Vec::new();
+                for (zxid, payload) in &transactions {
+                    quorum::put_committed(&mut packets, *zxid, payload);
+                }
+                self.send(id, link, Sent::Bytes(packets.into()));
+            }
+        }
     }
 
     fn work(&mut self, id: i64, work: (DiskWork, Step)) -> Event {
@@ -548,28 +554,7 @@ impl Cluster {
     /// looks.
     fn elect(&mut self) {
         self.tell_leaders();
-        let appointed: BTreeMap<i64, ServerId> =
-            self.servers.iter_mut().filter_map(|(id, server)| Some((*id, server.appointed.take()?))).collect();
-        let mut ids: Vec<i64> = appointed.keys().copied().collect();
-        ids.sort_by_key(|id| appointed[id].0 != *id);
-        for id in ids {
-            self.event(id, Event::Elected(appointed[&id], self.view.voters()));
-        }
-        let newest = (**self.view.current()).clone();
-        for (id, version) in self.looking_with_versions() {
-            if self.reconfig && version < newest.version() {
-                // As real servers learn it from each other's notifications.
-                self.event(id, Event::Adopted(newest.clone()));
-            }
-        }
-        let named: BTreeMap<i64, LeaderTransfer> =
-            self.servers.iter_mut().filter_map(|(id, server)| Some((*id, server.named.take()?))).collect();
-        let mut ids: Vec<i64> = named.keys().copied().collect();
-        ids.sort_by_key(|id| ServerId(*id) != named[id].successor);
-        for id in ids {
-            let LeaderTransfer { successor, supporters } = named[&id].clone();
-            self.event(id, Event::Elected(successor, supporters));
-        }
+        self.install_named_leaders();
         let leader =
             self.servers.iter().find(|(_, s)| matches!(s.serving, Some((Mode::Leading, _)))).map(|(id, _)| *id);
         let looking: BTreeMap<i64, StateSummary> =
@@ -607,6 +592,32 @@ impl Cluster {
             for voter in late {
                 self.event(id, Event::VoterLooking(voter, None, BTreeSet::new()));
             }
+        }
+    }
+
+    /// Ends the elections that a reconfiguration or a leader transfer has decided, and spreads the newest configuration.
+    fn install_named_leaders(&mut self) {
+        let appointed: BTreeMap<i64, ServerId> =
+            self.servers.iter_mut().filter_map(|(id, server)| Some((*id, server.appointed.take()?))).collect();
+        let mut ids: Vec<i64> = appointed.keys().copied().collect();
+        ids.sort_by_key(|id| appointed[id].0 != *id);
+        for id in ids {
+            self.event(id, Event::Elected(appointed[&id], self.view.voters()));
+        }
+        let newest = (**self.view.current()).clone();
+        for (id, version) in self.looking_with_versions() {
+            if self.reconfig && version < newest.version() {
+                // As real servers learn it from each other's notifications.
+                self.event(id, Event::Adopted(newest.clone()));
+            }
+        }
+        let named: BTreeMap<i64, LeaderTransfer> =
+            self.servers.iter_mut().filter_map(|(id, server)| Some((*id, server.named.take()?))).collect();
+        let mut ids: Vec<i64> = named.keys().copied().collect();
+        ids.sort_by_key(|id| ServerId(*id) != named[id].successor);
+        for id in ids {
+            let LeaderTransfer { successor, supporters } = named[&id].clone();
+            self.event(id, Event::Elected(successor, supporters));
         }
     }
 
