@@ -341,7 +341,8 @@ impl Elections {
     fn act_for_election(&self, effect: election::Effect, inputs: &mut VecDeque<Input>, actions: &mut Vec<Action>) {
         let report = match effect {
             election::Effect::Send { to, notification } => {
-                return inputs.push_back(Input::Links(links::Event::Send { to, notification }));
+                inputs.push_back(Input::Links(links::Event::Send { to, notification }));
+                return;
             }
             election::Effect::Elected(elected) => {
                 inputs.push_back(Input::Links(links::Event::Settled));
@@ -382,9 +383,18 @@ impl Elections {
         actions: &mut Vec<Action>,
     ) {
         let event = match effect {
-            links::Effect::Dial { peer, addresses } => return actions.push(Action::Dial(peer, addresses)),
-            links::Effect::Write { link, bytes } => return actions.push(Action::Write(link, bytes)),
-            links::Effect::Close { link } => return actions.push(Action::Close(link)),
+            links::Effect::Dial { peer, addresses } => {
+                actions.push(Action::Dial(peer, addresses));
+                return;
+            }
+            links::Effect::Write { link, bytes } => {
+                actions.push(Action::Write(link, bytes));
+                return;
+            }
+            links::Effect::Close { link } => {
+                actions.push(Action::Close(link));
+                return;
+            }
             links::Effect::Up(peer) => {
                 // A leader does not speak first. A looking peer could join it, and the vote with the epoch of that
                 // peer's data could be lost with the connection.
@@ -393,9 +403,13 @@ impl Elections {
                 }
                 election::Event::LinkUp(peer)
             }
-            links::Effect::ReceivedGrant(token) => return actions.push(Action::Report(Report::LeaseGranted(token))),
+            links::Effect::ReceivedGrant(token) => {
+                actions.push(Action::Report(Report::LeaseGranted(token)));
+                return;
+            }
             links::Effect::ReceivedStanding(from, standing) => {
-                return inputs.push_back(Input::Guard(guard::Event::Received(from, standing)));
+                inputs.push_back(Input::Guard(guard::Event::Received(from, standing)));
+                return;
             }
             links::Effect::ReceivedHeartbeat(from, _) if self.guard.as_ref().is_some_and(|it| it.is_foreign(from)) => {
                 return;
@@ -409,7 +423,8 @@ impl Elections {
                 return;
             }
             links::Effect::ReceivedHeartbeat(from, heartbeat) => {
-                return inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
+                inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
+                return;
             }
             links::Effect::Received { from, notification } => {
                 let is_learner = matches!(notification.state, ServerState::Following | ServerState::Observing);

@@ -451,7 +451,8 @@ impl OrderingState {
 
         if cnxn_of(&ask).is_some() && (lacks_room || is_behind) {
             self.wants_larger_segment |= self.oversized_bytes(&ask).is_some();
-            return self.held.push(now, ask);
+            self.held.push(now, ask);
+            return;
         }
         match &mut self.engine {
             Engine::Standalone(pipeline) => pipeline.handle(now, wall, ask),

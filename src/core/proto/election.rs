@@ -52,7 +52,10 @@ impl Hello {
     /// Panics if the addresses are empty or longer than [`HELLO_ADDRESS_BYTES_MAX`].
     pub fn encode(&self, out: &mut Vec<u8>) {
         let version = match self.version {
-            HelloVersion::BareId => return out.put_long(self.sid.0),
+            HelloVersion::BareId => {
+                out.put_long(self.sid.0);
+                return;
+            }
             HelloVersion::V1 => V1,
             HelloVersion::V2 => V2,
         };

@@ -213,7 +213,8 @@ fn put_head(out: &mut Vec<u8>, kind: PacketKind, zxid: Zxid, data_bytes: i32) {
 #[inline]
 fn put_ids(out: &mut Vec<u8>, ids: &[Id]) {
     if ids.is_empty() {
-        return out.put_int(-1);
+        out.put_int(-1);
+        return;
     }
     out.put_vector(ids, |out, id| {
         out.put_string(&id.scheme);

@@ -182,7 +182,8 @@ impl Detector {
         let Some(monitor) = &mut self.monitor else { return };
         monitor.ping_at = now.after_ms(self.interval_ms);
         if !view.is_voter(self.my_id) {
-            return monitor.unanswered = None;
+            monitor.unanswered = None;
+            return;
         }
         let about = monitor.leadership;
         effects.push(Effect::Send(about.leader, Heartbeat { kind: HeartbeatKind::Ping, about }));

@@ -444,7 +444,8 @@ impl Election {
         let Some(looking) = &mut self.looking else { return };
         if let Some((winner, _)) = looking.decision.filter(|(_, at)| *at <= now) {
             let supporters = supporters(&looking.received, &looking_ballot(winner));
-            return self.elect(now, winner, supporters, effects);
+            self.elect(now, winner, supporters, effects);
+            return;
         }
         let avoided = looking.avoided.len();
         looking.avoided.retain(|_, until| *until > now);
@@ -482,7 +483,8 @@ impl Election {
             return;
         }
         if !self.view.is_voter(from) {
-            return self.asked_by_stranger(from, notification, effects);
+            self.asked_by_stranger(from, notification, effects);
+            return;
         }
         let Notification { state, vote, version, .. } = *notification;
         tracing::info!(
@@ -496,7 +498,8 @@ impl Election {
             notification.config.as_deref().and_then(config_version).unwrap_or(0),
         );
         let Some(looking) = &mut self.looking else {
-            return self.vote_after_election(from, state, vote, effects);
+            self.vote_after_election(from, state, vote, effects);
+            return;
         };
         looking.abstaining.remove(&from);
         // The role that the sender has named before is over.
@@ -505,14 +508,16 @@ impl Election {
             looking.curious.insert(from);
         }
         if state == ServerState::Looking && vote.round < self.round {
-            return self.vote_of_earlier_round(now, from, vote, effects);
+            self.vote_of_earlier_round(now, from, vote, effects);
+            return;
         }
         if !self.view.is_voter(vote.leader) {
             let has_vote = self.view.is_voter(self.my_id) && self.view.is_voter(looking.proposal.leader);
             if state == ServerState::Looking && has_vote {
                 // It has no candidate: it avoids itself, or still is an observer. It votes once it knows one.
                 let proposal = looking.proposal.in_round(self.round.max(vote.round));
-                return effects.push(self.answer(from, proposal));
+                effects.push(self.answer(from, proposal));
+                return;
             }
             if vote.leader != ServerId::NOBODY {
                 tracing::warn!("Ignoring notification for non-cluster member sid {} from sid {from}", vote.leader);
@@ -554,7 +559,8 @@ impl Election {
             // The others ignore a vote without a candidate, so this server joins their round.
             looking.proposal = candidate;
             looking.decision = None;
-            return self.announce(now, effects);
+            self.announce(now, effects);
+            return;
         }
         // A server without a vote must not send one: the others would answer it.
         if self.view.is_voter(self.my_id) {
@@ -610,7 +616,8 @@ impl Election {
         }
         if ballot.vote.zxid == IN_DOUBT_ZXID {
             looking.abstaining.insert(from);
-            return self.count(now, effects);
+            self.count(now, effects);
+            return;
         }
         let candidate = Candidate::of(&ballot.vote);
         // The others count this server's vote, and do not know its floor.
@@ -665,7 +672,8 @@ impl Election {
                 && Candidate::of(&vote).reaches(self.floor)
             {
                 self.has_joined = true;
-                return self.elect(now, vote, supporters, effects);
+                self.elect(now, vote, supporters, effects);
+                return;
             }
         }
         looking.settled.insert(from, ballot);
@@ -676,7 +684,8 @@ impl Election {
         if is_ensemble && leads(&looking.settled, self.my_id, self.round, &vote) && !is_kept_away {
             self.round = vote.round;
             self.has_joined = true;
-            return self.elect(now, vote, supporters, effects);
+            self.elect(now, vote, supporters, effects);
+            return;
         }
         self.count(now, effects);
     }
@@ -699,7 +708,8 @@ impl Election {
         };
         let is_heard = |id: &ServerId| looking.received.contains_key(id) || looking.abstaining.contains(id);
         if vote == proposal && self.view.voters().iter().all(is_heard) {
-            return self.elect(now, vote, supporters, effects);
+            self.elect(now, vote, supporters, effects);
+            return;
         }
         if looking.decision.is_none_or(|(agreed, _)| agreed != vote) {
             looking.decision = Some((vote, now.after_ms(self.timing.finalize_wait_ms)));

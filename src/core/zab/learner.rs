@@ -415,9 +415,11 @@ impl Learner {
             if self.deferred.len() >= DEFERRED_MAX || self.deferred_bytes > DEFERRED_BYTES_MAX {
                 let packets = self.deferred.len();
                 let bytes = self.deferred_bytes;
-                return self.fail(out, format!("{packets} packets of {bytes} bytes arrived while the disk was busy"));
+                self.fail(out, format!("{packets} packets of {bytes} bytes arrived while the disk was busy"));
+                return;
             }
-            return self.deferred.push_back(packet);
+            self.deferred.push_back(packet);
+            return;
         }
         self.packet(packet, state, out);
     }
@@ -438,7 +440,8 @@ impl Learner {
         self.heard = now;
         if self.stage != Stage::ReceivingSnapshot {
             // The SNAP packet still waits for the disk, so this snapshot is unexpected.
-            return self.fail(out, format!("unexpected snapshot at stage {:?}", self.stage));
+            self.fail(out, format!("unexpected snapshot at stage {:?}", self.stage));
+            return;
         }
         self.take_over(data_tree, state);
         self.stage = Stage::Syncing { from_snapshot: true };
@@ -487,7 +490,8 @@ impl Learner {
         self.durable = zxid.max(self.durable);
         if self.stage == Stage::Flushing && self.durable >= self.logged {
             self.save_current(out);
-            return self.work_off_deferred(state, out);
+            self.work_off_deferred(state, out);
+            return;
         }
         self.acknowledge(out);
         self.commit_with_leader(state);
@@ -951,7 +955,8 @@ impl Learner {
             let logged = proposal.decode();
             if !state.replica.prepare_commit(&logged, &mut self.work) {
                 drop(logged);
-                return self.pending.push_front(proposal);
+                self.pending.push_front(proposal);
+                return;
             }
             self.apply(logged, state);
             state.history.add(proposal.zxid, proposal.payload);

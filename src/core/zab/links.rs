@@ -340,21 +340,25 @@ impl Links {
             tracing::info!("Setting arbitrary identifier to observer: {sid}");
         } else if sid.0 < 0 {
             tracing::warn!("Refused a connection with the invalid server id {sid}");
-            return effects.push(Effect::Close { link });
+            effects.push(Effect::Close { link });
+            return;
         }
         if sid == self.my_id {
             tracing::warn!(
                 "We got a connection request from a server with our own ID. \
                  This should be either a configuration error, or a bug."
             );
-            return effects.push(Effect::Close { link });
+            effects.push(Effect::Close { link });
+            return;
         }
         if !self.has_room_for(sid) {
             tracing::warn!("Too many servers outside of the ensemble - max is {NON_MEMBERS_MAX}; refused server {sid}");
-            return effects.push(Effect::Close { link });
+            effects.push(Effect::Close { link });
+            return;
         }
         if sid > self.my_id {
-            return self.keep(now, sid, link, effects);
+            self.keep(now, sid, link, effects);
+            return;
         }
         effects.push(Effect::Close { link });
         // The other server would not ask for a connection if it had one, so the one known here is dead.
@@ -365,7 +369,8 @@ impl Links {
         addresses.dedup();
         if addresses.is_empty() {
             tracing::warn!("Invalid server id: {sid}");
-            return self.forget_stranger(sid);
+            self.forget_stranger(sid);
+            return;
         }
         let peer = self.peers.entry(sid).or_default();
         if !peer.dialling {
@@ -381,13 +386,15 @@ impl Links {
         peer.failures = 0;
         if id > self.my_id && peer.link.is_some() {
             // The other server was faster. A nudge now would only make it dial again.
-            return effects.push(Effect::Close { link });
+            effects.push(Effect::Close { link });
+            return;
         }
         let mut bytes = Vec::new();
         self.hello.encode(&mut bytes);
         effects.push(Effect::Write { link, bytes });
         if id < self.my_id {
-            return self.keep(now, id, link, effects);
+            self.keep(now, id, link, effects);
+            return;
         }
         // This was the nudge. If the other server does not dial back, another nudge follows.
         peer.retry_ms = (peer.retry_ms * 2).clamp(RETRY_MIN_MS, RETRY_EAGER_MAX_MS);
@@ -428,16 +435,24 @@ impl Links {
         if let Some(heartbeat) = Heartbeat::decode(payload) {
             peer.takes_heartbeats = true;
             peer.lacks_detector = false;
-            return effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
+            effects.push(Effect::ReceivedHeartbeat(from, heartbeat));
+            return;
         }
         if let Some(standing) = heartbeat::decode_standing(payload) {
             peer.takes_standings = true;
-            return effects.push(Effect::ReceivedStanding(from, Box::new(standing)));
+            effects.push(Effect::ReceivedStanding(from, Box::new(standing)));
+            return;
         }
         match heartbeat::decode_grant(payload) {
             Some(_) if !self.view.is_voter(from) => return,
-            Some((learner, token)) if learner == self.my_id => return effects.push(Effect::ReceivedGrant(token)),
-            Some((learner, token)) => return self.send_grant(learner, token, effects),
+            Some((learner, token)) if learner == self.my_id => {
+                effects.push(Effect::ReceivedGrant(token));
+                return;
+            }
+            Some((learner, token)) => {
+                self.send_grant(learner, token, effects);
+                return;
+            }
             None if heartbeat::is_obsolete(payload) => return,
             None => {}
         }

@@ -744,12 +744,14 @@ impl Peer {
         if let OrderingRequest::OpenSession { cnxn, .. } | OrderingRequest::Attach { cnxn, .. } = &ask
             && !self.throttle.admits(now, matches!(ask, OrderingRequest::OpenSession { .. }))
         {
-            return self.output.answers.push(OrderingReply::Throttled(*cnxn));
+            self.output.answers.push(OrderingReply::Throttled(*cnxn));
+            return;
         }
         if self.held_until.is_some()
             && let Some(replica) = self.replica_mut()
         {
-            return replica.handle(now, ask);
+            replica.handle(now, ask);
+            return;
         }
         match &mut self.role {
             Role::Leading(_) => self.order(now, wall, ask),
@@ -770,7 +772,8 @@ impl Peer {
             && !pipeline.admits(&mut ask)
         {
             let Some(oldest) = pipeline.defer(ask) else { return };
-            return self.order_deferred(now, wall, oldest);
+            self.order_deferred(now, wall, oldest);
+            return;
         }
         self.order_admitted(now, wall, ask);
     }
@@ -788,7 +791,8 @@ impl Peer {
         let Role::Leading(leading) = &mut self.role else { return };
         let Leading { leader, state: LeaderState::Ordering(pipeline), full, .. } = leading.as_mut() else { return };
         if leader.has_resigned() {
-            return self.turn_away(&ask);
+            self.turn_away(&ask);
+            return;
         }
         if let Some(full) = full {
             full.waiting.push_back(ask);
@@ -797,11 +801,17 @@ impl Peer {
             }
             return;
         }
-        let OrderingRequest::Writes(writes) = &ask else { return pipeline.handle(now, wall, ask) };
+        let OrderingRequest::Writes(writes) = &ask else {
+            pipeline.handle(now, wall, ask);
+            return;
+        };
         pipeline.support_keeper(leader.keeper_support());
         match writes.first_op() {
             Some(OpCode::Reconfig) if self.settings.reconfig => {}
-            _ => return pipeline.handle(now, wall, ask),
+            _ => {
+                pipeline.handle(now, wall, ask);
+                return;
+            }
         }
         let zxid = pipeline.next_zxid();
         let mut request = writes.first();
@@ -850,7 +860,10 @@ impl Peer {
         let replica = match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Looking(replica) => replica,
             // The result of an aborted election.
-            role => return self.role = role,
+            role => {
+                self.role = role;
+                return;
+            }
         };
         if elected != self.settings.id {
             let master = if self.is_observer() {
@@ -860,7 +873,8 @@ impl Peer {
             };
             self.others = supporters.into_iter().filter(|voter| *voter != elected).collect();
             self.redials = Redials::new(self.integrity.gap_of());
-            return self.dial(now, replica, Dialing { leader: elected, master, at: None, is_obsolete: false });
+            self.dial(now, replica, Dialing { leader: elected, master, at: None, is_obsolete: false });
+            return;
         }
         self.output.effects.push(Effect::Listen(MasterPort::Quorum));
         let mut out = leader::LeaderOutput::default();

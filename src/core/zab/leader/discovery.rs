@@ -136,7 +136,8 @@ impl Leader {
     /// A member has accepted a later epoch than that of this established leader.
     fn on_later_epoch(&mut self, link: LearnerLinkId, sid: ServerId, accepted: Epoch, out: &mut LeaderOutput) {
         let Some(current) = self.diverged.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) else {
-            return self.make_room_for_epoch(accepted, sid, out);
+            self.make_room_for_epoch(accepted, sid, out);
+            return;
         };
         tracing::error!(
             "Server {sid} has data of epoch {current}, and this leader is in epoch {}. If the other servers have lost \

@@ -64,7 +64,8 @@ impl Leader {
             is_quorum = true;
         }
         if is_quorum {
-            return self.send_grants(link, 1, token, out);
+            self.send_grants(link, 1, token, out);
+            return;
         }
         let (count, last) = self.next_requesters().learners.entry(link).or_default();
         *count += 1;

@@ -102,7 +102,8 @@ impl Leader {
             _ => history.plan_with(stored, last),
         };
         let Some(plan) = self.readable_plan(sid, plan, past) else {
-            return self.refuse(link, "Apache 3.4 cannot read an uncommitted transaction".to_owned(), out);
+            self.refuse(link, "Apache 3.4 cannot read an uncommitted transaction".to_owned(), out);
+            return;
         };
         tracing::info!(
             "Synchronizing with Learner sid: {} peerLastZxid={last} lastProcessedZxid={newest}: {plan}",
@@ -145,7 +146,8 @@ impl Leader {
             }
             SyncPlan::Snap => {
                 let SyncPlan::Diff { from } = history.plan(visible) else {
-                    return self.refuse(link, format!("the transactions after {visible} are no longer in memory"), out);
+                    self.refuse(link, format!("the transactions after {visible} are no longer in memory"), out);
+                    return;
                 };
                 quorum::put(&mut packets, PacketKind::Snap, visible, None, &[]);
                 out.effects.push(Effect::Send(link, std::mem::take(&mut packets).into()));

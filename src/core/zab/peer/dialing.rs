@@ -33,7 +33,8 @@ impl Peer {
         let Role::Following(following) = &self.role else { return };
         let Following { learner, master, .. } = following.as_ref();
         if !learner.awaits_epoch() || self.leaving.is_some() {
-            return self.on_leader_lost(now, why);
+            self.on_leader_lost(now, why);
+            return;
         }
         let leader = learner.leader();
         let server = *master;
@@ -44,7 +45,8 @@ impl Peer {
         let is_expected_back = self.succession.expects_back(now, leader);
         self.integrity.set_gap_of(gap_of);
         if pause_ms.is_none() && port == MasterPort::Quorum && !is_expected_back {
-            return self.on_leader_lost(now, why);
+            self.on_leader_lost(now, why);
+            return;
         }
         if let Role::Following(following) = std::mem::replace(&mut self.role, Role::Changing) {
             let master = Master { server, port, pause_ms: 0 };

@@ -43,7 +43,8 @@ impl Peer {
         }
         if !leader.may_go_on() {
             let late = now >= full.until;
-            return self.resign_if_drained(now, late, ROLLS_OVER);
+            self.resign_if_drained(now, late, ROLLS_OVER);
+            return;
         }
         // A quorum may have committed transactions that are not in the local log yet. Until they are, this server must
         // not vote with the next epoch.

@@ -46,7 +46,8 @@ impl Peer {
         }
         if !may_hold {
             replica.drop_clients();
-            return self.output.effects.push(Effect::Unserve);
+            self.output.effects.push(Effect::Unserve);
+            return;
         }
         // Without the failure detector, the clients would stay until `syncLimit`. Their leases protect them meanwhile.
         // A replaced leader may have lost its links before it hears of that, and then `reads_until` has passed.

@@ -107,7 +107,8 @@ impl Peer {
     pub(super) fn begin_ordering(&mut self, now: Instant, wall: WallMs) {
         let Role::Leading(leading) = &self.role else { return };
         if let LeaderState::Ordering(_) = leading.state {
-            return self.order_in_next_epoch(now, wall);
+            self.order_in_next_epoch(now, wall);
+            return;
         }
         let first_session = leading.first_session;
         let local = self.ordering.local_sessions.map(|rules| self.new_local_sessions(rules, first_session));
@@ -154,7 +155,8 @@ impl Peer {
         self.end_quorum_wait(now, self.at.1);
         let Role::Leading(leading) = &mut self.role else { return };
         if leading.leader.is_deserted() {
-            return self.end_role("a reconfiguration made another server the leader");
+            self.end_role("a reconfiguration made another server the leader");
+            return;
         }
         let Leading { leader, state: LeaderState::Ordering(pipeline), .. } = leading.as_mut() else { return };
         let mut out = leader::LeaderOutput::default();

@@ -74,7 +74,8 @@ impl Peer {
         let Role::Dialing(_, dialing) = &self.role else { return };
         let dialing = *dialing;
         if dialing.is_obsolete {
-            return self.end_role(LEADER_LOOKS);
+            self.end_role(LEADER_LOOKS);
+            return;
         }
         let leader = dialing.leader;
         let port = dialing.master.port;
@@ -89,7 +90,8 @@ impl Peer {
             self.backoff.elected_in_vain(leader);
         }
         if port == MasterPort::Quorum || self.masters.failed(now, leader) || self.leaving.is_some() {
-            return self.end_role(why);
+            self.end_role(why);
+            return;
         }
         tracing::info!("No observer master yet: {why}");
         let master = self.masters.next(now, self.view.current(), leader);
@@ -118,16 +120,15 @@ impl Peer {
     pub(super) fn on_leader_connected(&mut self, now: Instant, wall: WallMs, link: LearnerLinkId) {
         if matches!(&self.role, Role::Dialing(_, dialing) if dialing.is_obsolete) {
             self.output.effects.push(Effect::Close(link, LEADER_LOOKS.to_owned()));
-            return self.end_role(LEADER_LOOKS);
+            self.end_role(LEADER_LOOKS);
+            return;
         }
         let (mut replica, Dialing { leader, master, .. }) = match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Dialing(replica, dialing) if self.leaving.is_none() => (replica, dialing),
             role => {
                 self.role = role;
-                return self
-                    .output
-                    .effects
-                    .push(Effect::Close(link, "this server no longer looks for a leader".to_owned()));
+                self.output.effects.push(Effect::Close(link, "this server no longer looks for a leader".to_owned()));
+                return;
             }
         };
         let mut out = learner::LearnerOutput::default();
@@ -217,7 +218,8 @@ impl Peer {
             self.backoff.delay_until(look_again_at);
             self.integrity.set_gap_of(has_gap.then_some(master));
             self.integrity.note_difference(differs);
-            return self.end_role(&why);
+            self.end_role(&why);
+            return;
         }
         if let Some(transfer) = leader_transfer {
             let why = format!("the leader steps down, with a leader transfer to server {}", transfer.successor);

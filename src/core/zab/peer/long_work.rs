@@ -26,7 +26,8 @@ impl Peer {
         self.at = (now, wall);
         if let Role::Following(following) = &self.role {
             let link = following.learner.link();
-            return self.as_learner(link, |learner, state, out| learner.run_deferred(state, out));
+            self.as_learner(link, |learner, state, out| learner.run_deferred(state, out));
+            return;
         }
         while self.leaving.is_none()
             && let Some(ask) = self.pipeline_mut().and_then(Pipeline::next_admitted)

@@ -24,7 +24,8 @@ impl Peer {
         let since = *self.looking_since.get_or_insert(now);
         let Role::Looking(replica) = &self.role else { return };
         if let Some(sessions) = &mut self.read_only {
-            return self.output.answers.extend(sessions.expire(now).into_iter().map(OrderingReply::Ended));
+            self.output.answers.extend(sessions.expire(now).into_iter().map(OrderingReply::Ended));
+            return;
         }
         let is_due = |after_ms| now.since_ms(since) >= after_ms;
         let is_free = self.held_until.is_none() && self.leaving.is_none();

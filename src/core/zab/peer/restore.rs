@@ -78,9 +78,10 @@ impl Peer {
     pub(super) fn begin_again(&mut self, data_tree: Box<DataTree>) {
         let zxid = data_tree.tree().zxid();
         if self.check_restore().ok().map(last_of) != Some(zxid) {
-            return tracing::info!(
+            tracing::info!(
                 "Discarding the restored state at {zxid}: this server no longer leads, or leads in another epoch"
             );
+            return;
         }
         self.succeed_itself();
         self.succession.restore(data_tree);

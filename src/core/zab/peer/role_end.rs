@@ -132,14 +132,17 @@ impl Peer {
             return;
         }
         if self.leaving.is_some() {
-            return self.leave_settled();
+            self.leave_settled();
+            return;
         }
         if let Some(data_tree) = self.succession.take_restored() {
-            return self.install(*data_tree);
+            self.install(*data_tree);
+            return;
         }
         if self.integrity.is_tree_wrong() {
             // A leader's tree must be the one that its log leads to.
-            return self.disk_work.emit(Effect::Reload, &mut self.output.effects);
+            self.disk_work.emit(Effect::Reload, &mut self.output.effects);
+            return;
         }
         if self.backoff.is_waiting() {
             return;

@@ -302,7 +302,8 @@ fn a_tree_that_differs_stays_suspect_after_an_interrupted_snapshot() {
         c.break_links(1);
         while c.step() {}
         if c.servers[&1].disk.state().get("/missed").is_some() {
-            return assert!(steps > 2, "there was nothing to interrupt");
+            assert!(steps > 2, "there was nothing to interrupt");
+            return;
         }
         assert!(c.servers[&1].peer().has_digest_mismatch(), "interrupted after {steps} steps");
     }
