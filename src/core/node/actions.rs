@@ -29,7 +29,7 @@ pub enum Action {
     /// [`OrderingState::reuse`](super::ordering::OrderingState::reuse). In a box, because it is large.
     Publish(Box<CommitBatch>),
     Backfill(Box<Backlog>),
-    /// Send this answer to the connection's client shard.
+    /// Send this reply to the connection's client shard.
     Reply(CnxnId, OrderingReply),
     /// Pass this event to the [elections].
     Elect(elections::Event),
@@ -113,7 +113,7 @@ pub fn for_each_action(mut output: Output, mut act: impl FnMut(Action)) {
                 act(elect(election::Event::View(view.clone())));
                 Action::Configure(view)
             }
-            Effect::GoOn(epoch) => elect(election::Event::Established { epoch: epoch.0.into() }),
+            Effect::RolledOver(epoch) => elect(election::Event::Established { epoch: epoch.0.into() }),
             Effect::CaughtUp(zxid) => Action::Elect(elections::Event::Guard(guard::Event::CaughtUp(zxid))),
             Effect::Resign => Action::Elect(elections::Event::Resign),
             Effect::LeaderReplied => Action::Elect(elections::Event::LeaderReplied),
@@ -128,7 +128,7 @@ pub fn for_each_action(mut output: Output, mut act: impl FnMut(Action)) {
             Effect::Backfill(backlog) => Action::Backfill(backlog),
             Effect::Hold(reads_until) => {
                 // Clients get the results of committed writes first.
-                each_outcome(&mut output, Zxid(i64::MAX), &mut act);
+                emit_results(&mut output, Zxid(i64::MAX), &mut act);
                 Action::Hold(reads_until)
             }
             Effect::Serve(mode, tree, epoch) => {
@@ -144,13 +144,13 @@ pub fn for_each_action(mut output: Output, mut act: impl FnMut(Action)) {
                     Effect::Serve(_, tree, _) => Some(tree.zxid()),
                     _ => None,
                 });
-                each_outcome(&mut output, next.unwrap_or(Zxid(i64::MAX)), &mut act);
+                emit_results(&mut output, next.unwrap_or(Zxid(i64::MAX)), &mut act);
                 Action::Serve(None)
             }
         };
         act(action);
     }
-    each_outcome(&mut output, Zxid(i64::MAX), &mut act);
+    emit_results(&mut output, Zxid(i64::MAX), &mut act);
 }
 
 fn disk(work: (DiskWork, Step)) -> Action {
@@ -161,14 +161,14 @@ fn elect(event: election::Event) -> Action {
     Action::Elect(elections::Event::Role(event))
 }
 
-/// Passes on the answers, and the committed transactions up to `until`.
-fn each_outcome(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) {
+/// Passes on the replies, and the committed transactions up to `until`.
+fn emit_results(output: &mut Output, until: Zxid, act: &mut impl FnMut(Action)) {
     let visible = output.batches.extract_if(.., |batch| batch.tree.zxid() <= until);
     for batch in visible {
         act(Action::Publish(Box::new(batch)));
     }
-    for answer in output.answers.drain(..) {
-        act(Action::Reply(answer.to(), answer));
+    for reply in output.replies.drain(..) {
+        act(Action::Reply(reply.to(), reply));
     }
 }
 

@@ -43,7 +43,6 @@ impl BindFailures {
         if planted::is(Bug::LearnerPortTriedOnce) {
             must_exit = self.failures >= 1;
         }
-
         if planted::is(Bug::LearnerPortTriedForEver) {
             must_exit = false;
         }

@@ -182,7 +182,7 @@ impl Elections {
         self.has_left
     }
 
-    /// The time of the next [`Event::Timer`]. Ask again after every event.
+    /// The time of the next [`Event::Timer`]. It may change with every event.
     pub fn wake_at(&self) -> Option<Instant> {
         [self.election.wake_at(), self.links.wake_at(), self.detector_wake_at()].into_iter().flatten().min()
     }

@@ -38,7 +38,7 @@ pub struct MovingPort {
     /// The addresses that the driver tries to open, with the number of failed attempts.
     opening: BTreeMap<HostPort, u32>,
     /// Old addresses that were in the way. They are needed until all wanted addresses are open.
-    gave_way: BTreeSet<HostPort>,
+    displaced: BTreeSet<HostPort>,
     /// Attempts to open a wanted address. `None` is no limit.
     tries_max: Option<u32>,
 }
@@ -46,14 +46,14 @@ pub struct MovingPort {
 impl MovingPort {
     /// A port that is open at these addresses.
     pub fn new(open: BTreeSet<HostPort>, tries_max: Option<u32>) -> MovingPort {
-        let (opening, gave_way) = Default::default();
-        MovingPort { wanted: open.clone(), open, opening, gave_way, tries_max }
+        let (opening, displaced) = Default::default();
+        MovingPort { wanted: open.clone(), open, opening, displaced, tries_max }
     }
 
     /// From now on, the port should be open at these addresses, and at no others.
     pub fn follow(&mut self, wanted: BTreeSet<HostPort>) -> Vec<Action> {
         if wanted != self.wanted {
-            self.gave_way.retain(|old| !self.open.contains(old));
+            self.displaced.retain(|old| !self.open.contains(old));
             self.wanted = wanted;
         }
         let mut actions = Vec::new();
@@ -74,11 +74,10 @@ impl MovingPort {
 
     /// Whether the driver should still open this address. If not, its attempt ends here.
     pub fn is_due(&mut self, address: &HostPort) -> bool {
-        let mut is_due = self.wanted.contains(address) || self.gave_way.contains(address);
+        let mut is_due = self.wanted.contains(address) || self.displaced.contains(address);
         if planted::is(Bug::OldPortOpened) {
             is_due = true;
         }
-
         if !is_due {
             self.opening.remove(address);
         }
@@ -108,7 +107,7 @@ impl MovingPort {
         }
         let is_wanted = self.is_wanted(address);
         if is_wanted && is_in_use {
-            let actions = self.make_way(address);
+            let actions = self.close_conflicting(address);
             if !actions.is_empty() {
                 return (0, actions);
             }
@@ -122,7 +121,7 @@ impl MovingPort {
             self.opening.insert(address.clone(), tries);
             actions.push(Action::OpenLater(address.clone()));
         }
-        for old in self.gave_way.difference(&self.open) {
+        for old in self.displaced.difference(&self.open) {
             if !self.opening.contains_key(old) {
                 self.opening.insert(old.clone(), 0);
                 actions.push(Action::Open(old.clone()));
@@ -132,20 +131,20 @@ impl MovingPort {
     }
 
     /// Closes old addresses that may be in the way of this one, and tries it again. No actions if there are none.
-    fn make_way(&mut self, address: &HostPort) -> Vec<Action> {
+    fn close_conflicting(&mut self, address: &HostPort) -> Vec<Action> {
         let old = self.open.difference(&self.wanted).filter(|old| old.port == address.port);
-        let in_the_way: Vec<HostPort> = old.filter(|old| !self.gave_way.contains(*old)).cloned().collect();
-        if in_the_way.is_empty() {
+        let conflicting: Vec<HostPort> = old.filter(|old| !self.displaced.contains(*old)).cloned().collect();
+        if conflicting.is_empty() {
             return Vec::new();
         }
-        self.open.retain(|old| !in_the_way.contains(old));
-        self.gave_way.extend(in_the_way.iter().cloned());
-        in_the_way.into_iter().map(Action::Close).chain([Action::Open(address.clone())]).collect()
+        self.open.retain(|old| !conflicting.contains(old));
+        self.displaced.extend(conflicting.iter().cloned());
+        conflicting.into_iter().map(Action::Close).chain([Action::Open(address.clone())]).collect()
     }
 
     fn close_unwanted(&mut self, actions: &mut Vec<Action>) {
         if self.wanted.is_subset(&self.open) {
-            self.gave_way.clear();
+            self.displaced.clear();
             actions.extend(self.open.difference(&self.wanted).cloned().map(Action::Close));
             self.open.clone_from(&self.wanted);
         }

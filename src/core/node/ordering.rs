@@ -60,38 +60,38 @@ pub enum Engine {
 /// requests of these connections wait too.
 #[derive(Default)]
 struct BlockedRequests {
-    asks: VecDeque<(Instant, OrderingRequest)>,
+    requests: VecDeque<(Instant, OrderingRequest)>,
     cnxns: BTreeSet<CnxnId>,
 }
 
 impl BlockedRequests {
-    fn push(&mut self, since: Instant, ask: OrderingRequest) {
-        self.cnxns.extend(cnxn_of(&ask));
-        self.asks.push_back((since, ask));
+    fn push(&mut self, since: Instant, request: OrderingRequest) {
+        self.cnxns.extend(cnxn_of(&request));
+        self.requests.push_back((since, request));
     }
 
     /// Whether an earlier request of the same connection waits.
-    fn is_behind(&self, ask: &OrderingRequest) -> bool {
-        cnxn_of(ask).is_some_and(|cnxn| self.cnxns.contains(&cnxn))
+    fn is_behind(&self, request: &OrderingRequest) -> bool {
+        cnxn_of(request).is_some_and(|cnxn| self.cnxns.contains(&cnxn))
     }
 }
 
 /// The connection that waits for the result of a request.
-fn cnxn_of(ask: &OrderingRequest) -> Option<CnxnId> {
-    match ask {
-        OrderingRequest::Writes(_) | OrderingRequest::OpenSession { .. } => ask.cnxn(),
+fn cnxn_of(request: &OrderingRequest) -> Option<CnxnId> {
+    match request {
+        OrderingRequest::Writes(_) | OrderingRequest::OpenSession { .. } => request.cnxn(),
         _ => None,
     }
 }
 
-/// How many of these it takes to have so many requests; all if there are fewer.
-fn enough(asks: &[OrderingRequest], requests: usize) -> usize {
+/// The length of the shortest prefix with `count` client requests, or of all if there are fewer.
+fn prefix_len(requests: &[OrderingRequest], count: usize) -> usize {
     let mut found = 0;
-    let is_last = |ask: &OrderingRequest| {
-        found += ask.requests();
-        found >= requests
+    let is_last = |request: &OrderingRequest| {
+        found += request.requests();
+        found >= count
     };
-    asks.iter().position(is_last).map_or(asks.len(), |last| last + 1)
+    requests.iter().position(is_last).map_or(requests.len(), |last| last + 1)
 }
 
 /// Whether a stopping server may end.
@@ -117,20 +117,20 @@ pub struct OrderingState {
     /// When a write last came from another connection than the one before.
     shared_at: Instant,
     /// When the last requests came.
-    asked_at: Instant,
+    last_request_at: Instant,
     /// The time when a stop was requested. Later requests are not ordered.
     stopped_at: Option<Instant>,
     /// Transactions that wait for a segment, each with the number of its records that are already logged.
     unlogged: VecDeque<(Unlogged, usize)>,
     /// Requests that arrived while proposals were waiting, and need the log too.
-    held: BlockedRequests,
+    blocked: BlockedRequests,
     closes: Closes,
     /// Expired sessions and deferred requests take turns to come first.
     expires_first: bool,
     spare_proposals: Proposals,
     logged: LogVolume,
     /// Prepared segments that were too small for a record, and can be reused.
-    passed_over: Vec<SpareSegment>,
+    skipped_spares: Vec<SpareSegment>,
     /// Size of the next segment, if the next record does not fit into one of the usual size.
     wanted_segment_bytes: u64,
     /// A request has begun to wait for a larger segment than usual, and the driver does not know yet.
@@ -147,15 +147,15 @@ impl OrderingState {
             last_writer: None,
             single_writes: 0,
             shared_at: Instant(0),
-            asked_at: Instant(0),
+            last_request_at: Instant(0),
             stopped_at: None,
             unlogged: VecDeque::new(),
-            held: BlockedRequests::default(),
+            blocked: BlockedRequests::default(),
             closes: Closes::default(),
             expires_first: false,
             spare_proposals: Proposals::default(),
             logged: LogVolume::default(),
-            passed_over: Vec::new(),
+            skipped_spares: Vec::new(),
             wanted_segment_bytes: 0,
             wants_larger_segment: false,
         }
@@ -184,7 +184,7 @@ impl OrderingState {
         self.stopped_at = None;
         if let Some(engine) = engine {
             self.engine = engine;
-            self.held = BlockedRequests::default();
+            self.blocked = BlockedRequests::default();
             self.closes = Closes::default();
         }
     }
@@ -217,21 +217,21 @@ impl OrderingState {
 
     /// Removes and returns the segments that were too small for a record.
     pub fn take_skipped_spares(&mut self) -> Vec<SpareSegment> {
-        std::mem::take(&mut self.passed_over)
+        std::mem::take(&mut self.skipped_spares)
     }
 
     /// The least size of the next segment, for a transaction or a request that waits for it; 0 for the usual size.
     pub fn wanted_segment_bytes(&self) -> u64 {
-        let held = self.held.asks.iter().filter_map(|(_, ask)| self.oversized_bytes(ask));
+        let blocked = self.blocked.requests.iter().filter_map(|(_, request)| self.oversized_bytes(request));
         // Twice the reserve for deletes, which is a fraction of the whole segment.
         let with_reserve = |bytes| format::segment_bytes_for(bytes + 2 * bytes / RESERVED_FOR_DELETES as usize);
-        held.map(with_reserve).fold(self.wanted_segment_bytes, u64::max)
+        blocked.map(with_reserve).fold(self.wanted_segment_bytes, u64::max)
     }
 
     /// The log space for a write of a standalone server, if it is larger than the last prepared segment.
-    fn oversized_bytes(&self, ask: &OrderingRequest) -> Option<usize> {
+    fn oversized_bytes(&self, request: &OrderingRequest) -> Option<usize> {
         let Engine::Standalone(pipeline) = &self.engine else { return None };
-        let OrderingRequest::Writes(writes) = ask else { return None };
+        let OrderingRequest::Writes(writes) = request else { return None };
         let write = writes.first();
         // The first is an upper bound, which is far too high for a multi of recursive deletes.
         let payload_bytes = write.op.bytes().min(2 * write.sent.body.len());
@@ -243,7 +243,7 @@ impl OrderingState {
     pub fn restart_log(&mut self, zxid: Zxid) {
         assert!(self.unlogged.is_empty(), "who replaces the log has nothing to log");
         self.log = self.log.restarted_after(zxid);
-        self.passed_over.clear();
+        self.skipped_spares.clear();
     }
 
     /// Passes events to the server of an ensemble, in order.
@@ -260,7 +260,7 @@ impl OrderingState {
         // Sessions must not expire while this server cannot log their end.
         let waits = self.is_stalled() || self.stopped_at.is_some();
         if !waits && self.out_of_segments {
-            self.review_held(now, wall);
+            self.retry_blocked(now, wall);
         }
         let is_scarce = self.is_scarce();
         match &mut self.engine {
@@ -300,14 +300,14 @@ impl OrderingState {
         }
         while self.stopped_at.is_none()
             && let Engine::Standalone(pipeline) = &mut self.engine
-            && let Some(ask) = pipeline.next_admitted()
+            && let Some(request) = pipeline.next_admitted()
         {
-            self.order_one(now, wall, is_stalled, ask);
+            self.order_one(now, wall, is_stalled, request);
         }
         while self.stopped_at.is_none()
-            && let Some(ask) = self.closes.next_admitted()
+            && let Some(request) = self.closes.next_admitted()
         {
-            self.admit(now, wall, is_stalled, ask);
+            self.admit(now, wall, is_stalled, request);
         }
         expired + self.expire_batch(now, wall)
     }
@@ -335,27 +335,27 @@ impl OrderingState {
 
     /// Orders the waiting requests that have room, such as a delete behind another connection's write. Declines the
     /// writes and new sessions that have waited too long. The end of a session has no time limit.
-    fn review_held(&mut self, now: Instant, wall: WallMs) {
+    fn retry_blocked(&mut self, now: Instant, wall: WallMs) {
         let is_late = |since: &Instant| now.since_ms(*since) > LOG_SPACE_TIMEOUT_MS;
-        for (since, ask) in std::mem::take(&mut self.held).asks {
-            if self.held.is_behind(&ask) {
-                self.held.push(since, ask);
+        for (since, request) in std::mem::take(&mut self.blocked).requests {
+            if self.blocked.is_behind(&request) {
+                self.blocked.push(since, request);
                 continue;
             }
-            match (self.lacks_room_for(&ask), ask, &mut self.engine) {
-                (false, ask, _) => self.order_one(now, wall, false, ask),
+            match (self.lacks_room_for(&request), request, &mut self.engine) {
+                (false, request, _) => self.order_one(now, wall, false, request),
                 (_, OrderingRequest::Writes(writes), Engine::Standalone(pipeline))
                     if is_late(&since) && writes.first_op() != Some(OpCode::CloseSession) =>
                 {
-                    for request in writes.iter() {
-                        pipeline.refuse_write(&request);
+                    for write in writes.iter() {
+                        pipeline.refuse_write(&write);
                     }
                 }
                 // The client tries again.
                 (_, OrderingRequest::OpenSession { cnxn, .. }, Engine::Standalone(pipeline)) if is_late(&since) => {
                     pipeline.refuse_session(cnxn);
                 }
-                (_, ask, _) => self.held.push(since, ask),
+                (_, request, _) => self.blocked.push(since, request),
             }
         }
     }
@@ -367,7 +367,7 @@ impl OrderingState {
 
     /// Whether proposals or requests wait for room in the log.
     pub fn is_waiting_for_space(&self) -> bool {
-        self.is_stalled() || !self.held.asks.is_empty()
+        self.is_stalled() || !self.blocked.requests.is_empty()
     }
 
     /// Transactions that wait for a segment of the log.
@@ -377,15 +377,15 @@ impl OrderingState {
 
     /// Orders requests. Without room in the log, requests that need it wait in order, and the others continue. The
     /// limits for outstanding requests of clients bound the number of waiting ones.
-    pub fn order(&mut self, now: Instant, wall: WallMs, mut asks: vec::Drain<'_, OrderingRequest>) {
+    pub fn order(&mut self, now: Instant, wall: WallMs, mut requests: vec::Drain<'_, OrderingRequest>) {
         if self.stopped_at.is_some() {
-            // The server is stopping: these requests get no answer.
+            // The server is stopping: these requests get no reply.
             return;
         }
         let is_stalled = self.is_stalled();
-        self.asked_at = now;
-        while !asks.as_slice().is_empty() {
-            let next = &asks.as_slice()[..enough(asks.as_slice(), PREFETCH_BATCH)];
+        self.last_request_at = now;
+        while !requests.as_slice().is_empty() {
+            let next = &requests.as_slice()[..prefix_len(requests.as_slice(), PREFETCH_BATCH)];
             match &self.engine {
                 Engine::Standalone(pipeline) => pipeline.prefetch(next),
                 Engine::Ensemble(peer) => {
@@ -395,8 +395,12 @@ impl OrderingState {
                 }
             }
             let expected = next.len();
-            for ask in asks.by_ref().take(expected) {
-                if self.closes.admits(&ask) { self.admit(now, wall, is_stalled, ask) } else { self.closes.defer(ask) }
+            for request in requests.by_ref().take(expected) {
+                if self.closes.admits(&request) {
+                    self.admit(now, wall, is_stalled, request)
+                } else {
+                    self.closes.defer(request)
+                }
             }
         }
     }
@@ -404,17 +408,17 @@ impl OrderingState {
     /// Orders a request, or leaves it to a later turn. A leader decides that by itself, also for its learners'
     /// requests.
     #[inline(always)]
-    fn admit(&mut self, now: Instant, wall: WallMs, is_stalled: bool, mut ask: OrderingRequest) {
-        if let Some(session) = closes::closed_by(&ask) {
+    fn admit(&mut self, now: Instant, wall: WallMs, is_stalled: bool, mut request: OrderingRequest) {
+        if let Some(session) = closes::closed_by(&request) {
             self.note_close(now, session);
         }
         if let Engine::Standalone(pipeline) = &mut self.engine
-            && !pipeline.admits(&mut ask)
+            && !pipeline.admits(&mut request)
         {
-            let Some(oldest) = pipeline.defer(ask) else { return };
-            ask = oldest;
+            let Some(oldest) = pipeline.defer(request) else { return };
+            request = oldest;
         }
-        self.order_one(now, wall, is_stalled, ask);
+        self.order_one(now, wall, is_stalled, request);
     }
 
     #[cold]
@@ -424,13 +428,13 @@ impl OrderingState {
             Engine::Ensemble(peer) => peer.state().map(|(data_tree, _)| data_tree),
         };
         if let Some(data_tree) = data_tree {
-            self.closes.passed_on(now, session, data_tree);
+            self.closes.record_forwarded(now, session, data_tree);
         }
     }
 
-    fn order_one(&mut self, now: Instant, wall: WallMs, is_stalled: bool, ask: OrderingRequest) {
-        let has_ample_room = self.has_ample_room_for(&ask);
-        if let OrderingRequest::Writes(writes) = &ask {
+    fn order_one(&mut self, now: Instant, wall: WallMs, is_stalled: bool, request: OrderingRequest) {
+        let has_ample_room = self.has_ample_room_for(&request);
+        if let OrderingRequest::Writes(writes) = &request {
             if writes.count() > 1 && !has_ample_room {
                 // There may be room for only some of them.
                 for single in writes.split() {
@@ -443,42 +447,41 @@ impl OrderingState {
                 self.shared_at = now;
             }
         }
-        let lacks_room = is_stalled || (!has_ample_room && self.lacks_room_for(&ask));
-        let mut is_behind = self.held.is_behind(&ask);
+        let lacks_room = is_stalled || (!has_ample_room && self.lacks_room_for(&request));
+        let mut is_behind = self.blocked.is_behind(&request);
         if planted::is(Bug::HeldOvertaken) {
             is_behind = false;
         }
-
-        if cnxn_of(&ask).is_some() && (lacks_room || is_behind) {
-            self.wants_larger_segment |= self.oversized_bytes(&ask).is_some();
-            self.held.push(now, ask);
+        if cnxn_of(&request).is_some() && (lacks_room || is_behind) {
+            self.wants_larger_segment |= self.oversized_bytes(&request).is_some();
+            self.blocked.push(now, request);
             return;
         }
         match &mut self.engine {
-            Engine::Standalone(pipeline) => pipeline.handle(now, wall, ask),
-            Engine::Ensemble(peer) => peer.handle(now, wall, Event::Request(ask)),
+            Engine::Standalone(pipeline) => pipeline.handle(now, wall, request),
+            Engine::Ensemble(peer) => peer.handle(now, wall, Event::Request(request)),
         }
     }
 
     /// The usual case: the next segment is ready, and all these requests fit without the reserve.
-    fn has_ample_room_for(&self, ask: &OrderingRequest) -> bool {
-        let (requests, bytes) = match ask {
+    fn has_ample_room_for(&self, request: &OrderingRequest) -> bool {
+        let (count, bytes) = match request {
             OrderingRequest::Writes(writes) => (writes.count(), writes.bytes()),
             _ => (1, 0),
         };
-        self.log.spares() > 0 && !self.out_of_segments && !self.is_short_of_room(RESERVED_FOR_DELETES, requests, bytes)
+        self.log.spares() > 0 && !self.out_of_segments && !self.is_short_of_room(RESERVED_FOR_DELETES, count, bytes)
     }
 
     /// Whether a request must wait for another segment, or for the next turn. An accepted write cannot be taken back,
     /// and all later ones would wait behind it. The reserve is also kept before the disk is known to be full.
-    fn lacks_room_for(&self, ask: &OrderingRequest) -> bool {
+    fn lacks_room_for(&self, request: &OrderingRequest) -> bool {
         let Engine::Standalone(pipeline) = &self.engine else { return false };
         if self.log.spares() >= SPARES_READY && !self.out_of_segments && !pipeline.has_proposals() {
             // Only a larger segment than usual would add room.
-            return self.oversized_bytes(ask).is_some();
+            return self.oversized_bytes(request).is_some();
         }
         let is_short = |part| self.is_short_of_room(part, 0, 0);
-        let OrderingRequest::Writes(writes) = ask else { return is_short(RESERVED_FOR_DELETES) };
+        let OrderingRequest::Writes(writes) = request else { return is_short(RESERVED_FOR_DELETES) };
         match writes.first().op {
             // They only read.
             WriteOp::GetEphemerals { .. } | WriteOp::KeeperFeatures(_) => false,
@@ -517,7 +520,7 @@ impl OrderingState {
     /// should not add more, so that the writes of others do not wait behind them.
     pub fn is_batch_full(&self) -> bool {
         let proposed_bytes = match &self.engine {
-            Engine::Standalone(_) if self.asked_at.since_ms(self.shared_at) >= SINGLE_WRITER_MS => return false,
+            Engine::Standalone(_) if self.last_request_at.since_ms(self.shared_at) >= SINGLE_WRITER_MS => return false,
             Engine::Standalone(pipeline) => pipeline.proposed_bytes(),
             // Other servers have clients too.
             Engine::Ensemble(peer) => peer.pipeline().map_or(0, Pipeline::proposed_bytes),
@@ -531,7 +534,7 @@ impl OrderingState {
         match &mut self.engine {
             Engine::Standalone(pipeline) => {
                 pipeline.end_turn();
-                output.answers = pipeline.take_replies();
+                output.replies = pipeline.take_replies();
                 if pipeline.has_proposals() {
                     let proposals = pipeline.take_proposals(std::mem::take(&mut self.spare_proposals));
                     self.unlogged.push_back((Unlogged::Own(proposals), 0));
@@ -561,7 +564,7 @@ impl OrderingState {
                         self.wanted_segment_bytes = format::segment_bytes_for(payload.len());
                         return true;
                     };
-                    self.passed_over.push(too_small);
+                    self.skipped_spares.push(too_small);
                 }
                 self.log.append(zxid, payload);
                 self.logged.transactions += 1;
@@ -569,7 +572,7 @@ impl OrderingState {
                 *logged += 1;
             }
             let (done, _) = self.unlogged.pop_front().expect("looked at just now");
-            self.is_logged(done);
+            self.recycle_proposals(done);
         }
         self.log.note_single_writes(std::mem::take(&mut self.single_writes));
         let is_rolled = self.log.current_sequence() != before;
@@ -580,7 +583,7 @@ impl OrderingState {
     }
 
     /// Reuses the memory of logged proposals.
-    fn is_logged(&mut self, done: Unlogged) {
+    fn recycle_proposals(&mut self, done: Unlogged) {
         if let Unlogged::Own(mut proposals) = done {
             proposals.bytes.clear();
             proposals.spans.clear();
@@ -592,14 +595,14 @@ impl OrderingState {
     /// iteration must follow.
     #[inline]
     pub fn resume_blocked(&mut self, now: Instant, wall: impl FnOnce() -> WallMs) -> bool {
-        let Some(asks) = self.take_released() else { return false };
+        let Some(requests) = self.take_released() else { return false };
         match &mut self.engine {
-            Engine::Standalone(pipeline) => pipeline.requeue(asks),
+            Engine::Standalone(pipeline) => pipeline.requeue(requests),
             Engine::Ensemble(_) if self.stopped_at.is_some() => {}
             Engine::Ensemble(_) => {
                 let wall = wall();
-                for ask in asks {
-                    self.order_one(now, wall, false, ask);
+                for request in requests {
+                    self.order_one(now, wall, false, request);
                 }
             }
         }
@@ -607,16 +610,16 @@ impl OrderingState {
     }
 
     fn take_released(&mut self) -> Option<VecDeque<OrderingRequest>> {
-        let (_, first) = self.held.asks.front()?;
+        let (_, first) = self.blocked.requests.front()?;
         if self.is_stalled() || self.lacks_room_for(first) {
             return None;
         }
-        let mut asks: VecDeque<OrderingRequest> =
-            std::mem::take(&mut self.held).asks.into_iter().map(|(_, ask)| ask).collect();
+        let mut requests: VecDeque<OrderingRequest> =
+            std::mem::take(&mut self.blocked).requests.into_iter().map(|(_, request)| request).collect();
         if planted::is(Bug::HeldReversed) {
-            asks.make_contiguous().reverse();
+            requests.make_contiguous().reverse();
         }
-        Some(asks)
+        Some(requests)
     }
 
     /// Handles a flush: the log is durable up to this transaction. A standalone server commits these transactions, and

@@ -110,8 +110,13 @@ impl Node {
     }
 
     /// Orders requests, and takes one turn.
-    pub fn order(&mut self, now: Instant, wall: WallMs, asks: impl Iterator<Item = OrderingRequest>) -> Vec<Action> {
-        self.ordering.order(now, wall, asks.collect::<Vec<_>>().drain(..));
+    pub fn order(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        requests: impl Iterator<Item = OrderingRequest>,
+    ) -> Vec<Action> {
+        self.ordering.order(now, wall, requests.collect::<Vec<_>>().drain(..));
         self.turns(now, wall)
     }
 

@@ -162,9 +162,9 @@ enum Snapshot {
 }
 
 impl Upkeep {
-    /// `chance` is a random number, so that servers with the same `snapCount` do not take their snapshots at the same
-    /// time.
-    pub fn new(settings: Settings, found: RecoveredFiles, chance: u64) -> Upkeep {
+    /// `random` varies the thresholds, so that servers with the same `snapCount` do not take their snapshots at the
+    /// same time.
+    pub fn new(settings: Settings, found: RecoveredFiles, random: u64) -> Upkeep {
         let after = complete_after(&found.filled, found.end, found.last);
         let largest = found.filled.iter().map(|segment| segment.bytes).max().unwrap_or(0);
         Upkeep {
@@ -184,7 +184,7 @@ impl Upkeep {
             is_stale: false,
             covered: LogVolume::default(),
             replayed: found.replayed,
-            threshold: settings.threshold(chance),
+            threshold: settings.threshold(random),
             retry_ms: SNAPSHOT_RETRY_MIN_MS,
             snapshot: Snapshot::None,
         }
@@ -249,9 +249,9 @@ impl Upkeep {
         self.next_sequence = segment.sequence + 1;
     }
 
-    /// The segment could not be prepared. `is_old_there`: the file that was to be reused still exists.
-    pub fn segment_failed(&mut self, segment: NewSegment, is_old_there: bool) {
-        if is_old_there && let Some(recycled) = segment.recycled {
+    /// The segment could not be prepared. `old_file_exists`: the file that was to be reused still exists.
+    pub fn segment_failed(&mut self, segment: NewSegment, old_file_exists: bool) {
+        if old_file_exists && let Some(recycled) = segment.recycled {
             self.recyclable.keep(recycled, segment.bytes);
         }
     }
@@ -415,8 +415,8 @@ impl Upkeep {
         self.newest_snapshot.unwrap_or(Zxid::ZERO) == zxid
     }
 
-    /// The snapshot to write now, if one is due. Ask after every commit and flush, and when the server begins or stops
-    /// serving.
+    /// The snapshot to write now, if one is due. Call it after every commit and flush, and when the server begins or
+    /// stops serving.
     ///
     /// `state` is the newest state, and the last transaction that is committed and durable here. A snapshot waits until
     /// its last transactions are too. It is abandoned when `serving_changes` differs, because a replaced leader may
@@ -498,8 +498,8 @@ impl Upkeep {
         segment.bytes.max(self.settings.segment_bytes / SEGMENT_WEIGHT_MIN)
     }
 
-    /// The snapshot is on disk, with a file of this size. `chance` as for [`Upkeep::new`].
-    pub fn snapshot_written(&mut self, zxid: Zxid, bytes: u64, chance: u64) {
+    /// The snapshot is on disk, with a file of this size. `random` as for [`Upkeep::new`].
+    pub fn snapshot_written(&mut self, zxid: Zxid, bytes: u64, random: u64) {
         if let Snapshot::Writing(logged) = std::mem::replace(&mut self.snapshot, Snapshot::None) {
             self.covered = logged;
             self.replayed = 0;
@@ -509,7 +509,7 @@ impl Upkeep {
         self.is_snapshot_due = false;
         self.is_stale = false;
         self.retry_ms = SNAPSHOT_RETRY_MIN_MS;
-        self.threshold = self.settings.threshold(chance);
+        self.threshold = self.settings.threshold(random);
     }
 
     /// The snapshot failed, and is still due. Returns the pause in ms before [`Upkeep::retry_snapshot`].
@@ -565,8 +565,8 @@ impl Upkeep {
 
 impl Settings {
     /// Random thresholds for the next snapshot, from the upper halves of the limits.
-    fn threshold(&self, chance: u64) -> (u64, Option<u64>) {
-        let upper_half = |limit: u64| limit / 2 + chance % (limit / 2 + 1);
+    fn threshold(&self, random: u64) -> (u64, Option<u64>) {
+        let upper_half = |limit: u64| limit / 2 + random % (limit / 2 + 1);
         (upper_half(self.snap_count), self.snap_bytes.map(upper_half))
     }
 }
@@ -655,7 +655,6 @@ fn take_covered(filled: &mut VecDeque<SealedSegment>, zxid: Zxid, flushing: Opti
     if planted::is(Bug::SegmentsReleasedTooEarly) {
         covered = filled.len();
     }
-
     filled.drain(..covered).collect()
 }
 

@@ -8,7 +8,7 @@ pub const JUTE_MAXBUFFER_DEFAULT: usize = 0xfffff;
 /// The result of looking for a frame at the start of the received bytes.
 #[derive(PartialEq, Eq, Debug)]
 pub enum Next<Frame = Bytes> {
-    /// The frame is incomplete. Ask again once there are this many bytes in total.
+    /// The frame is incomplete. Try again once there are this many bytes in total.
     Need(usize),
     /// A complete frame.
     Frame(Frame),
@@ -70,7 +70,7 @@ impl<'a> Request<'a> {
         })
     }
 
-    /// The length of its frame, with the four bytes that tell it.
+    /// The length of its frame, including the length prefix.
     pub fn frame_bytes(&self) -> usize {
         Request::HEAD_BYTES + self.body.len()
     }

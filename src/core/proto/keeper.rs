@@ -58,7 +58,7 @@ const FEATURES: [(u8, &str); 14] = [
 /// Needs `extendedTypesEnabled`.
 const CREATE_TTL: u8 = 12;
 
-/// The question for the features, in one of its two forms.
+/// The query for the features, in one of its two forms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FeatureQuery {
     Features,
@@ -66,11 +66,11 @@ pub enum FeatureQuery {
 }
 
 impl FeatureQuery {
-    /// The question that a getData with this body means.
+    /// The query that a getData with this body means.
     #[inline]
     pub fn from_body(body: &[u8]) -> Option<FeatureQuery> {
         let path = Reader::new(body).buffer().ok()??;
-        [FeatureQuery::Features, FeatureQuery::Version].into_iter().find(|question| question.path().as_bytes() == path)
+        [FeatureQuery::Features, FeatureQuery::Version].into_iter().find(|query| query.path().as_bytes() == path)
     }
 
     pub fn path(self) -> &'static str {
@@ -80,7 +80,7 @@ impl FeatureQuery {
         }
     }
 
-    /// The data with the answer. In the flags, the highest bit of the first byte is feature 0.
+    /// The data of the reply. In the flags, the highest bit of the first byte is feature 0.
     pub fn reply_data(self, has_times_to_live: bool) -> Vec<u8> {
         if self == FeatureQuery::Version {
             return API_VERSION_TEXT.into();

@@ -444,7 +444,7 @@ impl<'a> WriteOp<'a> {
     pub fn decode_as(dialect: Dialect, op: OpCode, body: &'a [u8]) -> WriteOp<'a> {
         let decoded = match op {
             OpCode::Multi => decode_multi(dialect, &mut Reader::new(body)),
-            op if op.is_keeper_only() => decode_keepers(op, body),
+            op if op.is_keeper_only() => decode_keeper_op(op, body),
             OpCode::Reconfig => decode_reconfig(&mut Reader::new(body)),
             OpCode::GetEphemerals => Ok(WriteOp::GetEphemerals { prefix: decode_prefix(&mut Reader::new(body)).ok() }),
             OpCode::CloseSession => Ok(WriteOp::CloseSession),
@@ -455,7 +455,7 @@ impl<'a> WriteOp<'a> {
 }
 
 /// A request of ClickHouse's Keeper alone becomes a multi.
-fn decode_keepers(op: OpCode, body: &[u8]) -> Result<WriteOp<'_>, DecodeError> {
+fn decode_keeper_op(op: OpCode, body: &[u8]) -> Result<WriteOp<'_>, DecodeError> {
     decode_single(op, &mut Reader::new(body)).map(|only| WriteOp::Multi(vec![only]))
 }
 
@@ -838,10 +838,10 @@ impl<'a> ReadParts<'a> {
         if header.done {
             return Ok(None);
         }
-        let is_keeper_only = dialect == Dialect::Keeper;
+        let is_keeper = dialect == Dialect::Keeper;
         let code = match OpCode::from_wire(header.op) {
             Some(code @ (GetData | GetChildren)) => code,
-            Some(code @ (Exists | GetChildren2 | ListFiltered | ListDetailed)) if is_keeper_only => code,
+            Some(code @ (Exists | GetChildren2 | ListFiltered | ListDetailed)) if is_keeper => code,
             _ => {
                 let expected = "an operation that a multiRead may hold";
                 return Err(DecodeError { position, expected, got: header.op.into() });
@@ -849,7 +849,7 @@ impl<'a> ReadParts<'a> {
         };
         let mut op = ReadOp::decode_single(code, r)?;
         if let Some(watch) = op.watch_flag() {
-            *watch &= is_keeper_only;
+            *watch &= is_keeper;
         }
         Ok(Some((code, op)))
     }

@@ -398,13 +398,13 @@ pub struct TreeDigest {
 impl TreeDigest {
     /// "ring", no features, the zxid and the digest.
     pub fn encode(&self) -> Bytes {
-        self.behind(&Features::default().encode())
+        self.append_to(&Features::default().encode())
     }
 
-    /// Adds the digest to other data of the leader, which also begins with "ring" and the features.
-    pub fn behind(&self, news: &[u8]) -> Bytes {
-        let mut out = Vec::with_capacity(news.len() + 16);
-        out.extend_from_slice(news);
+    /// Appends the digest to encoded [`Features`].
+    pub fn append_to(&self, features: &[u8]) -> Bytes {
+        let mut out = Vec::with_capacity(features.len() + 16);
+        out.extend_from_slice(features);
         out.put_long(self.zxid.0);
         out.put_long(self.digest as i64);
         out.into()
@@ -435,7 +435,7 @@ pub struct LeaderTransfer {
     pub supporters: BTreeSet<ServerId>,
 }
 
-/// Most participants that a hand-over can name.
+/// Most participants that a leader transfer can name.
 const SUPPORTERS_MAX: usize = 255;
 
 impl LeaderTransfer {

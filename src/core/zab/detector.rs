@@ -68,7 +68,7 @@ pub enum Effect {
     Send(ServerId, Heartbeat),
     /// Send this to all connected servers.
     Broadcast(Heartbeat),
-    /// Ask the leader for a reply on the learner's link.
+    /// Request a reply from the leader on the learner's link.
     ProbeLink,
     /// A quorum suspects this leader, so this server must look for another one. It may be this server.
     Leave(ServerId),

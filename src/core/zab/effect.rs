@@ -151,7 +151,7 @@ pub enum Effect {
     /// Serves clients, starting with this version of the tree. The election answers with this epoch.
     Serve(Mode, Tree, Epoch),
     /// The server keeps serving in this epoch, under the same leader. From now on the election answers with it.
-    GoOn(Epoch),
+    RolledOver(Epoch),
     /// Serves reads of this version of the tree to read-only clients, while there is no leader.
     ServeReadOnly(Tree),
     /// Stops serving clients, and closes their connections.
@@ -224,10 +224,10 @@ impl Effect {
     }
 }
 
-/// The packet that brings a learner the answer to its SYNC or REVALIDATE, and the link to send it over. `None` for
+/// The packet that brings a learner the reply to its SYNC or REVALIDATE, and the link to send it over. `None` for
 /// answers to this server's own clients.
-pub fn packet_of_answer(answer: &OrderingReply) -> Option<(LearnerLinkId, Packet)> {
-    match answer {
+pub fn reply_packet(reply: &OrderingReply) -> Option<(LearnerLinkId, Packet)> {
+    match reply {
         OrderingReply::Synced(cnxn) => Some((cnxn.slot, Packet::bare(PacketKind::Sync, Zxid::ZERO))),
         OrderingReply::Revalidated { cnxn, session, valid } => {
             let data = quorum::encode_revalidated(*session, *valid);

@@ -198,7 +198,7 @@ struct Looking {
     abstaining: BTreeSet<ServerId>,
     /// Servers without a vote that asked for the result. They get it as soon as it is known, because they ask again
     /// only late.
-    curious: BTreeSet<ServerId>,
+    pollers: BTreeSet<ServerId>,
     resend_ms: u64,
     resend_at: Instant,
     /// Set while a quorum agrees on a vote: when that wins.
@@ -365,7 +365,7 @@ impl Election {
         self.looking = None;
         // The old leader has restarted before its last packet arrived, and may count on the earlier answer.
         if std::mem::take(&mut self.has_reassured_leader) {
-            effects.push(self.answer(old_leader, vote));
+            effects.push(self.notification_to(old_leader, vote));
         }
         effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms: 0 }));
     }
@@ -416,7 +416,7 @@ impl Election {
             received: BTreeMap::new(),
             settled: BTreeMap::new(),
             abstaining: BTreeSet::new(),
-            curious: BTreeSet::new(),
+            pollers: BTreeSet::new(),
             resend_ms: self.timing.resend_min_ms,
             resend_at: now.after_ms(self.timing.resend_min_ms),
             decision: None,
@@ -483,7 +483,7 @@ impl Election {
             return;
         }
         if !self.view.is_voter(from) {
-            self.asked_by_stranger(from, notification, effects);
+            self.on_non_voter_notification(from, notification, effects);
             return;
         }
         let Notification { state, vote, version, .. } = *notification;
@@ -505,7 +505,7 @@ impl Election {
         // The role that the sender has named before is over.
         let was_settled = state == ServerState::Looking && looking.settled.remove(&from).is_some();
         if state == ServerState::Looking && vote.zxid == IN_DOUBT_ZXID {
-            looking.curious.insert(from);
+            looking.pollers.insert(from);
         }
         if state == ServerState::Looking && vote.round < self.round {
             self.vote_of_earlier_round(now, from, vote, effects);
@@ -516,7 +516,7 @@ impl Election {
             if state == ServerState::Looking && has_vote {
                 // It has no candidate: it avoids itself, or still is an observer. It votes once it knows one.
                 let proposal = looking.proposal.in_round(self.round.max(vote.round));
-                effects.push(self.answer(from, proposal));
+                effects.push(self.notification_to(from, proposal));
                 return;
             }
             if vote.leader != ServerId::NOBODY {
@@ -541,7 +541,7 @@ impl Election {
                 effects.push(Effect::VoterLooking(from, own_epoch));
             }
             self.has_reassured_leader |= from == self.current.leader;
-            effects.push(self.answer(from, self.current));
+            effects.push(self.notification_to(from, self.current));
         } else if self.state == ServerState::Leading && vote.leader != self.my_id {
             effects.push(Effect::VoterLooking(from, None));
         }
@@ -578,9 +578,9 @@ impl Election {
     }
 
     /// An observer or a joining server asks for the result. It gets an answer at once, and another when there is a
-    /// leader. Two servers that know nothing do not ask each other, and only questions get answers, so that they do not
+    /// leader. Two servers that know nothing do not ask each other, and only requests get replies, so that they do not
     /// exchange messages forever.
-    fn asked_by_stranger(&mut self, from: ServerId, notification: &Notification, effects: &mut Vec<Effect>) {
+    fn on_non_voter_notification(&mut self, from: ServerId, notification: &Notification, effects: &mut Vec<Effect>) {
         if notification.state != ServerState::Looking {
             return;
         }
@@ -588,7 +588,7 @@ impl Election {
             None => Vote { round: self.round, ..self.current },
             Some(_) if !self.view.is_voter(self.my_id) => return,
             Some(looking) => {
-                looking.curious.insert(from);
+                looking.pollers.insert(from);
                 if looking.proposal.leader == ServerId::NOBODY {
                     // A sender that takes itself for a participant would reply with its candidate, and so ask again.
                     return;
@@ -597,17 +597,17 @@ impl Election {
                 looking.proposal.in_round(self.round.max(notification.vote.round))
             }
         };
-        effects.push(self.answer(from, vote));
+        effects.push(self.notification_to(from, vote));
     }
 
-    /// Handles a vote of this round or a later one. `was_told_too_early`: the sender has answered in its old role, so
+    /// Handles a vote of this round or a later one. `was_settled`: the sender has answered in its old role, so
     /// it ignored the vote that it got then.
     fn vote_of_looking(
         &mut self,
         now: Instant,
         from: ServerId,
         ballot: Ballot,
-        was_told_too_early: bool,
+        was_settled: bool,
         effects: &mut Vec<Effect>,
     ) {
         let Some(looking) = &mut self.looking else { return };
@@ -622,7 +622,7 @@ impl Election {
         let candidate = Candidate::of(&ballot.vote);
         // The others count this server's vote, and do not know its floor.
         let electable = may_win(&self.view, looking, candidate.leader) && candidate.reaches(self.floor);
-        let news = if ballot.vote.round > self.round {
+        let has_new_proposal = if ballot.vote.round > self.round {
             self.round = ballot.vote.round;
             looking.received.clear();
             looking.proposal = if electable { candidate.max(looking.own) } else { looking.own };
@@ -639,11 +639,11 @@ impl Election {
         {
             looking.received.insert(from, previous);
         }
-        if news {
+        if has_new_proposal {
             looking.decision = None;
             self.announce(now, effects);
         } else {
-            if was_told_too_early && candidate != looking.proposal {
+            if was_settled && candidate != looking.proposal {
                 effects.push(self.proposal_to(from));
             }
             self.count(now, effects);
@@ -660,15 +660,14 @@ impl Election {
             // This server led before it lost its history, and the others have not noticed yet.
             return;
         }
-        let is_kept_away =
-            looking.avoided.contains_key(&vote.leader) && now < looking.started.after_ms(AVOID_TIMEOUT_MS);
+        let is_avoided = looking.avoided.contains_key(&vote.leader) && now < looking.started.after_ms(AVOID_TIMEOUT_MS);
         if vote.round == self.round {
             // Without the version, only the leaders of these votes are compared.
             looking.received.insert(from, Ballot { versioned: false, ..ballot });
             let supporters = supporters(&looking.received, &ballot);
             if self.view.contains_quorum(&supporters)
                 && leads(&looking.received, self.my_id, self.round, &vote)
-                && !is_kept_away
+                && !is_avoided
                 && Candidate::of(&vote).reaches(self.floor)
             {
                 self.has_joined = true;
@@ -681,7 +680,7 @@ impl Election {
         // The others already have a leader. A quorum of either configuration is enough to follow it, because it does
         // not need the vote of this server.
         let is_ensemble = self.view.contains_quorum_of_either(&supporters);
-        if is_ensemble && leads(&looking.settled, self.my_id, self.round, &vote) && !is_kept_away {
+        if is_ensemble && leads(&looking.settled, self.my_id, self.round, &vote) && !is_avoided {
             self.round = vote.round;
             self.has_joined = true;
             self.elect(now, vote, supporters, effects);
@@ -722,7 +721,7 @@ impl Election {
         self.state = self.state_under(vote.leader);
         let took_ms = now.since_ms(looking.started);
         effects.push(Effect::Elected(Elected { state: self.state, vote, supporters, took_ms }));
-        effects.extend(looking.curious.into_iter().map(|peer| self.answer(peer, vote)));
+        effects.extend(looking.pollers.into_iter().map(|peer| self.notification_to(peer, vote)));
     }
 
     /// Sends the proposal to all participants, including this server.
@@ -743,10 +742,10 @@ impl Election {
 
     fn proposal_to(&self, peer: ServerId) -> Effect {
         let proposal = self.looking.as_ref().map(|looking| looking.proposal.in_round(self.round));
-        self.answer(peer, proposal.unwrap_or(self.current))
+        self.notification_to(peer, proposal.unwrap_or(self.current))
     }
 
-    fn answer(&self, to: ServerId, vote: Vote) -> Effect {
+    fn notification_to(&self, to: ServerId, vote: Vote) -> Effect {
         Effect::Send { to, notification: Notification::new(self.state, vote, self.config.clone()) }
     }
 

@@ -100,7 +100,7 @@ pub struct Guard {
     saving: Option<Save>,
     has_save_failed: bool,
     /// What it knew as committed before it caught up, until the leader's lineage shows that as lost.
-    had: Zxid,
+    committed_before: Zxid,
     /// See [`Standing::position`].
     position: Position,
     /// The rest of the last [`election::Event::Look`], and its time.
@@ -237,7 +237,7 @@ impl Guard {
                 self.end_doubt(election);
                 let own = &mut self.positions.own;
                 // Apache names a snapshot after the beginning of an epoch, which is no transaction.
-                self.had = own.zxid;
+                self.committed_before = own.zxid;
                 own.zxid = if zxid.counter() > 0 { zxid } else { zxid.min(own.zxid) };
                 if self.leader == Some(self.me) {
                     self.identity.lineage.push(EpochStart { epoch: own.epoch, after: zxid, leader: self.process });
@@ -256,7 +256,7 @@ impl Guard {
             }
             Event::Saved { is_written } => match self.saving.take() {
                 _ if !is_written => self.has_save_failed = true,
-                Some(Save::Loss(_)) => self.had = Zxid::ZERO,
+                Some(Save::Loss(_)) => self.committed_before = Zxid::ZERO,
                 Some(Save::Identity(identity)) => self.saved.0 = identity,
                 Some(Save::Positions { positions, .. }) => self.saved.1 = positions,
                 None => self.has_save_failed = true,
@@ -402,12 +402,12 @@ impl Guard {
         });
         let all: Vec<_> = others.chain([(self.me, self.standing_for(self.me), !self.is_in_doubt())]).collect();
         let voters = || all.iter().filter(|(id, ..)| view.is_voter(*id));
-        let is_asked = self.is_in_doubt() && voters().any(|(_, it, is_intact)| *is_intact && it.needs_doubted);
+        let is_vote_requested = self.is_in_doubt() && voters().any(|(_, it, is_intact)| *is_intact && it.needs_doubted);
         let has_id = voters().any(|(_, it, is_intact)| *is_intact && it.ensemble.is_bound);
         let present = all.iter().map(|&(id, ref it, is_intact)| {
             let vote = self.heard.get(&id).and_then(|heard| heard.vote.as_ref());
             let mut is_stranger =
-                it.trust == Trust::New && it.position.zxid >= Zxid::ZERO && self.is_unseen(id, view, is_asked);
+                it.trust == Trust::New && it.position.zxid >= Zxid::ZERO && self.is_unseen(id, view, is_vote_requested);
             if planted::is(Bug::FirstStartCountsAsWipe) {
                 is_stranger = false;
             }
@@ -424,23 +424,22 @@ impl Guard {
         if planted::is(Bug::EditedMembersTrusted) {
             former = None;
         }
-
         Poll {
             me: self.me,
             view,
             former,
             present: present.collect(),
-            is_asked,
+            is_vote_requested,
             has_conflict: voters().any(|(_, one, _)| voters().any(|(_, other, _)| conflict(one, other))),
             set_aside: (self.position.zxid == IN_DOUBT_ZXID).then_some(self.positions.own.zxid),
         }
     }
 
     /// Whether no present member has seen that server serving, as far as this one can tell.
-    fn is_unseen(&self, id: ServerId, view: &QuorumView, is_asked: bool) -> bool {
+    fn is_unseen(&self, id: ServerId, view: &QuorumView, is_vote_requested: bool) -> bool {
         if self.is_in_doubt() {
             // An intact server has checked its own records before it asks. Another member may know more.
-            return is_asked && (id != self.me || self.standings().all(|(_, it)| it.remembered.is_none()));
+            return is_vote_requested && (id != self.me || self.standings().all(|(_, it)| it.remembered.is_none()));
         }
         let has_records = self.identity.ensemble.is_bound && !self.may_lack_records();
         // Records from other addresses may be another ensemble's.
@@ -544,7 +543,8 @@ impl Guard {
         let epochs = |it: &Positions| it.others.iter().map(|(id, at)| (*id, at.epoch)).collect::<Vec<_>>();
         let are_due = self.positions != *positions && (is_tick || epochs(&self.positions) != epochs(positions));
         let is_durable = self.positions.others.keys().any(|id| !positions.others.contains_key(id));
-        let loss = (self.leader.is_some() && self.identity.lineage.skips(self.had)).then_some(Save::Loss(self.had));
+        let loss = (self.leader.is_some() && self.identity.lineage.skips(self.committed_before))
+            .then_some(Save::Loss(self.committed_before));
         loss.or_else(|| (self.identity != *identity).then(|| Save::Identity(self.identity.clone())))
             .or_else(|| are_due.then(|| Save::Positions { positions: self.positions.clone(), is_durable }))
     }

@@ -230,7 +230,6 @@ impl History {
         if planted::is(Bug::StoredDiffUnchecked) {
             known = true;
         }
-
         is_there && known && log.bytes_max.is_none_or(|bytes_max| self.bytes_after(last) <= bytes_max)
     }
 
@@ -394,9 +393,9 @@ mod tests {
         }
         assert_eq!((h.forgotten, h.marks.len()), (25 << 20, 26));
         for last in 1..=100 {
-            let told = h.bytes_after(z(0, last));
+            let reported = h.bytes_after(z(0, last));
             let lacks = (101 - last as u64) << 18;
-            assert!((lacks..lacks + MARK_BYTES).contains(&told), "{told} for {lacks}");
+            assert!((lacks..lacks + MARK_BYTES).contains(&reported), "{reported} for {lacks}");
         }
         for epoch in 1..=2 * EPOCHS_MAX as i64 {
             h.push(z(epoch, 1), Bytes::new());

@@ -95,9 +95,9 @@ pub struct SyncSources<'a> {
 pub struct LeaderOutput {
     pub effects: Vec<Effect>,
     /// Requests of learners, for the pipeline.
-    pub asks: Vec<OrderingRequest>,
-    /// Answers for this server's own clients.
-    pub answers: Vec<OrderingReply>,
+    pub requests: Vec<OrderingRequest>,
+    /// Replies for this server's own clients.
+    pub replies: Vec<OrderingReply>,
     /// Learners that get a snapshot of the committed state, each with its position among the effects.
     pub snapshots: Vec<(usize, LearnerLinkId)>,
     /// Number of learners that were synchronised without a snapshot.
@@ -131,7 +131,7 @@ enum Phase {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum HandlerStage {
     /// The learner has sent nothing yet.
     Connected,
     /// The learner's accepted epoch is known.
@@ -158,10 +158,10 @@ struct Resigned {
 }
 
 #[derive(Debug)]
-struct Learner {
+struct LearnerHandler {
     sid: ServerId,
     observer: bool,
-    stage: Stage,
+    stage: HandlerStage,
     /// The link ends if no packet arrives before this time.
     deadline: Instant,
     /// Time beyond `initLimit` in which the learner may save the snapshot that it gets, in ms.
@@ -172,7 +172,7 @@ struct Learner {
     ack_ms: [u64; 2],
     /// The last transaction that the learner has once it acknowledges the history. It gets no commits up to this one,
     /// and serves once that is committed.
-    given: Zxid,
+    synced_to: Zxid,
     /// This server's tree when it sent the history.
     tree: Option<TreeDigest>,
     kind: PeerKind,
@@ -181,15 +181,15 @@ struct Learner {
     /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
     knows_batches: bool,
     /// Whether the learner has sent requests since the last proposal.
-    has_asked: bool,
-    /// The last transaction that may be an answer to one of its requests.
+    has_new_requests: bool,
+    /// The last transaction that may be a reply to one of its requests.
     awaits: Zxid,
     /// What it knows to be durable here: see [`Leader::share_durable`].
     knows_durable: Zxid,
     /// When it last reported touches, even none.
     reported: Instant,
-    /// Answers to the learner's requests, in order.
-    answers: VecDeque<(ReplyBarrier, Packet)>,
+    /// Replies to the learner's requests, in order.
+    replies: VecDeque<(ReplyBarrier, Packet)>,
     pings: Pings,
 }
 
@@ -224,7 +224,7 @@ pub struct Leader {
     deadline: Instant,
     /// See [`Leader::expect_quorum_by`].
     alone_until: Option<Instant>,
-    learners: BTreeMap<LearnerLinkId, Learner>,
+    learners: BTreeMap<LearnerLinkId, LearnerHandler>,
     /// See [`Leader::take_transfers`].
     transfers: Vec<(CnxnId, CnxnId)>,
     /// Servers that have the history of this epoch durable.
@@ -243,10 +243,10 @@ pub struct Leader {
     proposal_bytes: Option<[usize; 3]>,
     committed: Zxid,
     trees: LearnerDigests,
-    questions: LeadershipChecks,
+    checks: LeadershipChecks,
     leases: LeaseRequests,
-    /// Answers for clients of this server that wait for a leadership check.
-    own_answers: VecDeque<(ReplyBarrier, OrderingReply)>,
+    /// Replies for clients of this server that wait for a leadership check.
+    own_replies: VecDeque<(ReplyBarrier, OrderingReply)>,
     next_ping: Instant,
     /// Toggles with each ping: two pings are one tick.
     is_tick: bool,
@@ -295,9 +295,9 @@ impl Leader {
             proposal_bytes: None,
             committed: last,
             trees: LearnerDigests::default(),
-            questions: LeadershipChecks::default(),
+            checks: LeadershipChecks::default(),
             leases: LeaseRequests::default(),
-            own_answers: VecDeque::new(),
+            own_replies: VecDeque::new(),
             next_ping: now.after_ms(settings.tick_ms / 2),
             is_tick: false,
             change: ReconfigProgress::Proposed,
@@ -333,7 +333,7 @@ impl Leader {
     }
 
     /// Whether this leader has resigned and its followers know it.
-    pub fn is_deserted(&self) -> bool {
+    pub fn have_followers_left(&self) -> bool {
         self.has_resigned() && self.learners.values().all(|learner| learner.observer)
     }
 
@@ -357,33 +357,34 @@ impl Leader {
 
     /// Numbers of followers and observers that serve.
     pub fn serving(&self) -> (usize, usize) {
-        let serving = self.learners.values().filter(|learner| learner.stage == Stage::Serving);
+        let serving = self.learners.values().filter(|learner| learner.stage == HandlerStage::Serving);
         let observers = serving.clone().filter(|learner| learner.observer).count();
         (serving.count() - observers, observers)
     }
 
     /// The followers and observers that serve, with their links.
     pub fn learners(&self) -> Vec<(ServerId, LearnerLinkId)> {
-        let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving);
+        let serving = self.learners.iter().filter(|(_, learner)| learner.stage == HandlerStage::Serving);
         serving.map(|(link, learner)| (learner.sid, *link)).collect()
     }
 
     /// The observers that serve, with their links.
     pub fn observers(&self) -> Vec<(ServerId, LearnerLinkId)> {
-        let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving && learner.observer);
+        let serving =
+            self.learners.iter().filter(|(_, learner)| learner.stage == HandlerStage::Serving && learner.observer);
         serving.map(|(link, learner)| (learner.sid, *link)).collect()
     }
 
     /// The number of serving followers without a vote.
     pub fn non_voting(&self) -> usize {
-        let is_one = |learner: &&Learner| {
-            learner.stage == Stage::Serving && !learner.observer && !self.view.current().is_voter(learner.sid)
+        let is_one = |learner: &&LearnerHandler| {
+            learner.stage == HandlerStage::Serving && !learner.observer && !self.view.current().is_voter(learner.sid)
         };
         self.learners.values().filter(is_one).count()
     }
 
     /// The data of UPTODATE and PING for a learner, if it understands them.
-    fn news_for(&self, link: LearnerLinkId) -> Option<Bytes> {
+    fn features_for(&self, link: LearnerLinkId) -> Option<Bytes> {
         let keeper_everywhere = self.keeper_support() == KeeperSupport::Everywhere;
         let knows_keeper = self.learners.get(&link).is_some_and(|learner| learner.knows_keeper);
         knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true }.encode())
@@ -412,7 +413,7 @@ impl Leader {
     }
 
     /// A participant that looks for a leader has data of this epoch.
-    pub fn data_is_of_epoch(&mut self, sid: ServerId, epoch: Epoch) {
+    pub fn note_data_epoch(&mut self, sid: ServerId, epoch: Epoch) {
         self.diverged.epochs_of_data.insert(sid, epoch);
     }
 
@@ -430,33 +431,33 @@ impl Leader {
         self.outstanding
     }
 
-    /// Whether a request that had to wait must still be ordered. A learner that has lost its connection asks again over
-    /// the next one.
-    pub fn awaits_answer(&self, ask: &OrderingRequest) -> bool {
-        ask.cnxn().is_none_or(|cnxn| !cnxn.is_learner() || self.learners.contains_key(&cnxn.slot))
+    /// Whether a request that had to wait must still be ordered. A learner that has lost its connection sends it again
+    /// over the next one.
+    pub fn awaits_reply(&self, start_check: &OrderingRequest) -> bool {
+        start_check.cnxn().is_none_or(|cnxn| !cnxn.is_learner() || self.learners.contains_key(&cnxn.slot))
     }
 
     pub fn connected(&mut self, now: Instant, link: LearnerLinkId) {
         let deadline = now.after_ms(self.settings.init_ms());
         let nobody = ServerId::NOBODY;
-        let learner = Learner {
+        let learner = LearnerHandler {
             sid: nobody,
             observer: true,
-            stage: Stage::Connected,
+            stage: HandlerStage::Connected,
             deadline,
             unacked: None,
             ack_ms: [0; 2],
-            given: Zxid::ZERO,
+            synced_to: Zxid::ZERO,
             tree: None,
             kind: PeerKind::Apache,
             knows_keeper: false,
             knows_batches: false,
-            has_asked: false,
+            has_new_requests: false,
             awaits: Zxid::ZERO,
             knows_durable: Zxid::ZERO,
             install_ms: 0,
             reported: now,
-            answers: VecDeque::new(),
+            replies: VecDeque::new(),
             pings: Pings::default(),
         };
         self.learners.insert(link, learner);
@@ -475,7 +476,8 @@ impl Leader {
 
     /// A learner has received another part of its synchronisation, so its timeout starts again.
     pub fn progressed(&mut self, now: Instant, link: LearnerLinkId) {
-        let Some(learner) = self.learners.get_mut(&link).filter(|learner| learner.stage == Stage::Syncing) else {
+        let Some(learner) = self.learners.get_mut(&link).filter(|learner| learner.stage == HandlerStage::Syncing)
+        else {
             return;
         };
         let deadline = now.after_ms(self.settings.init_ms() + learner.install_ms);
@@ -484,8 +486,9 @@ impl Leader {
         let sid = learner.sid;
         let observer = learner.observer;
         if self.phase == Phase::NewLeaderAcks && self.counts(sid, observer) {
-            let is_here = |learner: &&Learner| {
-                self.counts(learner.sid, learner.observer) && matches!(learner.stage, Stage::Syncing | Stage::Synced)
+            let is_here = |learner: &&LearnerHandler| {
+                self.counts(learner.sid, learner.observer)
+                    && matches!(learner.stage, HandlerStage::Syncing | HandlerStage::Synced)
             };
             let here = self.learners.values().filter(is_here).map(|learner| learner.sid);
             if self.view.contains_quorum(&here.chain([self.settings.id]).collect()) {
@@ -499,32 +502,32 @@ impl Leader {
         now: Instant,
         link: LearnerLinkId,
         packet: &Packet,
-        past: SyncSources<'_>,
+        sources: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) {
         let Some(learner) = self.learners.get_mut(&link) else { return };
-        if matches!(learner.stage, Stage::Synced | Stage::Serving) {
+        if matches!(learner.stage, HandlerStage::Synced | HandlerStage::Serving) {
             learner.deadline = now.after_ms(self.settings.sync_ms());
         }
         let result = match (learner.stage, packet.kind) {
-            (Stage::Connected, PacketKind::FollowerInfo | PacketKind::ObserverInfo) => {
+            (HandlerStage::Connected, PacketKind::FollowerInfo | PacketKind::ObserverInfo) => {
                 self.on_learner_info(now, link, packet, out)
             }
-            (Stage::Asked, PacketKind::AckEpoch) => self.on_ack_epoch(now, link, packet, past, out),
-            (Stage::Syncing | Stage::Synced | Stage::Serving, PacketKind::Ack) => {
+            (HandlerStage::Asked, PacketKind::AckEpoch) => self.on_ack_epoch(now, link, packet, sources, out),
+            (HandlerStage::Syncing | HandlerStage::Synced | HandlerStage::Serving, PacketKind::Ack) => {
                 self.on_ack(now, link, packet, out);
                 Ok(())
             }
-            (Stage::Synced | Stage::Serving, PacketKind::Ping) => {
+            (HandlerStage::Synced | HandlerStage::Serving, PacketKind::Ping) => {
                 let touched = quorum::decode_touches(packet.data.as_deref().unwrap_or_default());
                 self.on_touches(now, link, touched, out);
                 if !lease::is_unsolicited(packet) {
-                    self.ping_answered(link, out);
+                    self.on_ping_reply(link, out);
                 }
                 Ok(())
             }
             // Apache's observer master forwards the lease requests of its observers, and needs all replies in order.
-            (Stage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
+            (HandlerStage::Serving, PacketKind::Revalidate) => match lease::decode_request(packet) {
                 Some(touches) if !learner.kind.is_apache() => {
                     self.on_touches(now, link, touches, out);
                     self.on_lease_request(link, lease::token(packet), out);
@@ -532,12 +535,12 @@ impl Leader {
                 }
                 _ => Self::on_revalidate(link, packet, out),
             },
-            (Stage::Serving, PacketKind::Request) => {
-                learner.has_asked = true;
+            (HandlerStage::Serving, PacketKind::Request) => {
+                learner.has_new_requests = true;
                 Self::on_request(link, packet, out)
             }
-            (Stage::Serving, PacketKind::Writes) => {
-                learner.has_asked = true;
+            (HandlerStage::Serving, PacketKind::Writes) => {
+                learner.has_new_requests = true;
                 Self::on_writes(link, packet, out)
             }
             (stage, kind) => Err(format!("unexpected {kind:?} at stage {stage:?}")),
@@ -548,7 +551,7 @@ impl Leader {
     }
 
     /// The numbers of the last [`Effect::SaveEpochs`] are durable.
-    pub fn epochs_saved(&mut self, now: Instant, past: SyncSources<'_>, out: &mut LeaderOutput) {
+    pub fn epochs_saved(&mut self, now: Instant, sources: SyncSources<'_>, out: &mut LeaderOutput) {
         match &mut self.phase {
             Phase::EpochAcks { acked } => {
                 acked.insert(self.settings.id);
@@ -561,7 +564,7 @@ impl Leader {
                     out.view = Some(self.view.clone());
                 }
                 self.deadline = now.after_ms(self.settings.init_ms());
-                self.end_epoch_acks_with_quorum(now, past, out);
+                self.end_epoch_acks_with_quorum(now, sources, out);
             }
             Phase::SavingNext => self.announce_next_epoch(now, out),
             Phase::NewLeaderAcks => {
@@ -594,11 +597,11 @@ impl Leader {
         for (link, learner) in &mut self.learners {
             if !learner.observer && learner.is_forwarded_to() {
                 // A learner acknowledges no proposal before it has the history.
-                if learner.stage != Stage::Syncing {
+                if learner.stage != HandlerStage::Syncing {
                     learner.unacked.get_or_insert((self.last_proposed, now));
                 }
                 out.effects.push(Effect::Send(*link, proposals.packets.clone()));
-                if std::mem::take(&mut learner.has_asked) {
+                if std::mem::take(&mut learner.has_new_requests) {
                     learner.awaits = self.last_proposed;
                 }
             }
@@ -607,10 +610,11 @@ impl Leader {
 
     /// Whether the local log has made no progress for too long while the other servers are a quorum without this one.
     /// One of them can then lead better. Without such a quorum, giving up would not help.
-    fn is_sick(&mut self, now: Instant) -> bool {
+    fn is_log_stalled(&mut self, now: Instant) -> bool {
         let durable = self.acked.get(&self.settings.id).copied().unwrap_or(self.started_with.1);
         let behind_ms = self.own_log.behind_ms(now, self.last_proposed, durable);
-        let others = self.learners.values().filter(|learner| !learner.observer && learner.stage == Stage::Serving);
+        let others =
+            self.learners.values().filter(|learner| !learner.observer && learner.stage == HandlerStage::Serving);
         let others: BTreeSet<ServerId> = others.map(|learner| learner.sid).collect();
         behind_ms > self.settings.sync_ms() && self.view.contains_quorum(&others)
     }
@@ -637,7 +641,8 @@ impl Leader {
         if self.committed == before {
             return None;
         }
-        let ready = |learner: &Learner| learner.stage == Stage::Synced && learner.given <= self.committed;
+        let ready =
+            |learner: &LearnerHandler| learner.stage == HandlerStage::Synced && learner.synced_to <= self.committed;
         let ready: Vec<LearnerLinkId> =
             self.learners.iter().filter(|(_, learner)| ready(learner)).map(|(link, _)| *link).collect();
         for link in ready {
@@ -646,7 +651,7 @@ impl Leader {
         Some(self.committed)
     }
 
-    /// Tells followers with waiting clients which transactions are durable here, if that makes a quorum with their own
+    /// Reports what is durable here to followers with waiting clients, if that makes a quorum with their own
     /// logs. Then they need not wait until their acknowledgement has led to a COMMIT.
     fn share_durable(&mut self, out: &mut LeaderOutput) {
         let me = self.settings.id;
@@ -658,7 +663,7 @@ impl Leader {
         for (link, learner) in &mut self.learners {
             let waits = learner.awaits > committed && learner.knows_durable < durable;
             if waits
-                && learner.wants() == CommitStyle::Whole
+                && learner.commit_style() == CommitStyle::Whole
                 && self.view.current().contains_quorum(&BTreeSet::from([me, learner.sid]))
             {
                 learner.knows_durable = durable;
@@ -699,7 +704,6 @@ impl Leader {
         if planted::is(Bug::PromotedObserverIgnored) {
             gets_vote = false;
         }
-
         self.view.is_voter(sid) && (!observer || gets_vote)
     }
 
@@ -724,13 +728,13 @@ impl Leader {
         self.acked.iter().filter(move |(_, acked)| **acked >= zxid).map(|(sid, _)| *sid)
     }
 
-    /// Sends the commits in one piece, except where an answer to a learner belongs between two of them.
+    /// Sends the commits in one piece, except where a reply to a learner belongs between two of them.
     fn commit_up_to(&mut self, zxid: Zxid, history: &mut History, out: &mut LeaderOutput) {
         if self.outstanding.front().is_none_or(|(next, _)| *next > zxid) {
             return;
         }
-        self.release_answers(zxid, out);
-        let any = |wanted| self.learners.values().any(|it| it.is_forwarded_to() && it.wants() == wanted);
+        self.release_replies(zxid, out);
+        let any = |wanted| self.learners.values().any(|it| it.is_forwarded_to() && it.commit_style() == wanted);
         let some_want_each = any(CommitStyle::Each);
         let some_want_informs = any(CommitStyle::Informs);
         while self.outstanding.front().is_some_and(|(next, _)| *next <= zxid) {
@@ -757,32 +761,34 @@ impl Leader {
         }
     }
 
-    /// The transaction after which some learner gets something else than the others: an answer, or its first commit.
+    /// The transaction after which some learner gets something else than the others: a reply, or its first commit.
     fn next_break(&self) -> Option<Zxid> {
-        let answers = self.learners.values().filter_map(|learner| learner.answers.front()).map(|(due, _)| due.behind);
+        let replies =
+            self.learners.values().filter_map(|learner| learner.replies.front()).map(|(barrier, _)| barrier.behind);
 
-        let given = self.learners.values().map(|learner| learner.given);
+        let synced_to = self.learners.values().map(|learner| learner.synced_to);
         let is_ahead = |zxid: &Zxid| *zxid > self.committed;
-        let mut next = answers.chain(given.clone()).filter(is_ahead).min();
+        let mut next = replies.chain(synced_to.clone()).filter(is_ahead).min();
         if planted::is(Bug::RepliesAfterBatch) {
-            next = given.filter(is_ahead).min();
+            next = synced_to.filter(is_ahead).min();
         }
         next
     }
 
-    /// Sends learners the last commits, and the answers that belong after them. A quorum has the transactions up to
+    /// Sends learners the last commits, and the replies that belong after them. A quorum has the transactions up to
     /// `agreed`.
     fn send_commits(&mut self, commits: Commits, agreed: Zxid, out: &mut LeaderOutput) {
         let committed = self.committed;
         let [each, whole, informs] = [commits.each, commits.whole, commits.informs].map(Bytes::from);
-        let knows = |learner: &Learner| {
+        let knows = |learner: &LearnerHandler| {
             // It has committed them by itself: see `share_durable`.
             let durable = self.acked.get(&learner.sid).copied().unwrap_or_default();
             durable.min(learner.knows_durable) >= committed
         };
-        let lacks = |learner: &Learner| learner.is_forwarded_to() && learner.given < committed && !knows(learner);
+        let lacks =
+            |learner: &LearnerHandler| learner.is_forwarded_to() && learner.synced_to < committed && !knows(learner);
         for (link, learner) in self.learners.iter().filter(|(_, learner)| lacks(learner)) {
-            let packets = match learner.wants() {
+            let packets = match learner.commit_style() {
                 CommitStyle::Each => &each,
                 CommitStyle::Whole => &whole,
                 CommitStyle::Informs => &informs,
@@ -791,13 +797,13 @@ impl Leader {
                 out.effects.push(Effect::Send(*link, packets.clone()));
             }
         }
-        self.release_answers(agreed, out);
+        self.release_replies(agreed, out);
     }
 
     /// The connected servers that have the history of this epoch, this one included.
     pub fn heard(&self) -> BTreeSet<ServerId> {
         let followers = self.learners.values().filter(|learner| !learner.observer);
-        let heard = followers.filter(|learner| matches!(learner.stage, Stage::Synced | Stage::Serving));
+        let heard = followers.filter(|learner| matches!(learner.stage, HandlerStage::Synced | HandlerStage::Serving));
         heard.map(|learner| learner.sid).chain([self.settings.id]).collect()
     }
 
@@ -805,35 +811,35 @@ impl Leader {
     pub fn hears_quorum(&self, now: Instant) -> bool {
         let silence_ms_max = self.settings.tick_ms.max(1000);
         let renewed = now.after_ms(self.settings.sync_ms());
-        let followers = self.learners.values().filter(|it| !it.observer && it.stage == Stage::Serving);
+        let followers = self.learners.values().filter(|it| !it.observer && it.stage == HandlerStage::Serving);
         let heard = followers.filter(|it| it.deadline.after_ms(silence_ms_max) >= renewed).map(|it| it.sid);
         self.view.current().contains_quorum(&heard.chain([self.settings.id]).collect())
     }
 
-    /// Sends a learner the pipeline's answer: after the commit of the transaction `behind`, before any later commit,
-    /// and in the order of the requests. Apache's learners match every answer with the oldest request of all their
-    /// clients. Answers that need a leadership check wait for it, also those for own clients. Must be called before
-    /// [`Leader::ask`] and [`Leader::commit`].
-    pub fn answer(&mut self, behind: Zxid, answer: OrderingReply) {
-        let due = self.due(behind, &answer);
-        if !answer.to().is_learner() {
-            self.own_answers.push_back((due, answer));
-        } else if let Some((link, packet)) = effect::packet_of_answer(&answer)
+    /// Sends a learner the pipeline's reply: after the commit of the transaction `behind`, before any later commit,
+    /// and in the order of the requests. Apache's learners match every reply with the oldest request of all their
+    /// clients. Replies that need a leadership check wait for it, also those for own clients. Must be called before
+    /// [`Leader::start_check`] and [`Leader::commit`].
+    pub fn queue_reply(&mut self, behind: Zxid, reply: OrderingReply) {
+        let barrier = self.reply_barrier(behind, &reply);
+        if !reply.to().is_learner() {
+            self.own_replies.push_back((barrier, reply));
+        } else if let Some((link, packet)) = effect::reply_packet(&reply)
             && let Some(learner) = self.learners.get_mut(&link)
         {
-            learner.answers.push_back((due, packet));
+            learner.replies.push_back((barrier, packet));
         }
     }
 
-    /// Ends the wait of this server's clients for a leadership check. Returns their unconfirmed answers, in order.
-    pub fn take_own_answers(&mut self) -> Vec<OrderingReply> {
-        self.own_answers.drain(..).map(|(_, answer)| answer).collect()
+    /// Ends the wait of this server's clients for a leadership check. Returns their unconfirmed replies, in order.
+    pub fn take_own_replies(&mut self) -> Vec<OrderingReply> {
+        self.own_replies.drain(..).map(|(_, reply)| reply).collect()
     }
 
     /// Until when clients may read if this server steps down now. A follower may serve them for `syncLimit` after its
     /// leader was last heard, so this is `syncLimit` after a quorum was last heard.
     pub fn reads_until(&self, now: Instant) -> Instant {
-        let is_heard = |learner: &&Learner| !learner.observer && learner.stage == Stage::Serving;
+        let is_heard = |learner: &&LearnerHandler| !learner.observer && learner.stage == HandlerStage::Serving;
         let mut deadlines: Vec<(Instant, ServerId)> =
             self.learners.values().filter(is_heard).map(|learner| (learner.deadline, learner.sid)).collect();
         deadlines.sort_unstable_by(|a, b| b.cmp(a));
@@ -847,9 +853,9 @@ impl Leader {
 
     /// Number of `sync` requests that wait for a commit or for a quorum.
     pub fn pending_syncs(&self) -> usize {
-        let answers = self.learners.values().flat_map(|learner| &learner.answers);
-        let own = self.own_answers.iter().filter(|(_, answer)| matches!(answer, OrderingReply::Synced(_)));
-        answers.filter(|(_, packet)| packet.kind == PacketKind::Sync).count() + own.count()
+        let replies = self.learners.values().flat_map(|learner| &learner.replies);
+        let own = self.own_replies.iter().filter(|(_, reply)| matches!(reply, OrderingReply::Synced(_)));
+        replies.filter(|(_, packet)| packet.kind == PacketKind::Sync).count() + own.count()
     }
 
     /// Panics unless the state is consistent. Packets are validated before they change any of it.
@@ -861,9 +867,12 @@ impl Leader {
         assert!(self.outstanding.front().is_none_or(|(zxid, _)| zxid.follows(committed)), "a gap after {committed}");
         assert!(self.epochs.current <= self.epochs.accepted, "{:?}", self.epochs);
         let durable = self.acked.get(&self.settings.id).copied().unwrap_or_default();
-        for Learner { sid, stage, given, knows_durable, .. } in self.learners.values() {
-            assert!(*given <= last_proposed, "server {sid} got {given}, which was never proposed");
-            assert!(*stage != Stage::Serving || *given <= committed, "server {sid} serves before {given} is committed");
+        for LearnerHandler { sid, stage, synced_to, knows_durable, .. } in self.learners.values() {
+            assert!(*synced_to <= last_proposed, "server {sid} got {synced_to}, which was never proposed");
+            assert!(
+                *stage != HandlerStage::Serving || *synced_to <= committed,
+                "server {sid} serves before {synced_to} is committed"
+            );
             assert!(*knows_durable <= durable, "server {sid} was told that {knows_durable} is durable here");
             assert!(self.acked.get(sid).is_none_or(|acked| *acked <= last_proposed), "server {sid} is ahead");
         }
@@ -884,9 +893,9 @@ impl Leader {
         self.forget_absent_3_4();
         self.estimate_election(now, out);
         let sync_ms = self.settings.sync_ms();
-        let late = |learner: &Learner| {
+        let late = |learner: &LearnerHandler| {
             // Apache's learners answer no ping before UPTODATE. Until then, the phase has a deadline.
-            let is_waiting = learner.stage == Stage::Synced && self.phase != Phase::Broadcast;
+            let is_waiting = learner.stage == HandlerStage::Synced && self.phase != Phase::Broadcast;
             now > learner.deadline && !is_waiting
                 || learner.unacked.is_some_and(|(_, since)| now.since_ms(since) > sync_ms)
         };
@@ -907,11 +916,11 @@ impl Leader {
         }
         self.next_ping = now.after_ms(self.settings.tick_ms / 2);
         let links: Vec<LearnerLinkId> =
-            self.at_stage(|stage| matches!(stage, Stage::Synced | Stage::Serving)).collect();
+            self.at_stage(|stage| matches!(stage, HandlerStage::Synced | HandlerStage::Serving)).collect();
         for link in links {
             self.ping(link, out);
         }
-        if self.phase == Phase::Broadcast && self.is_sick(now) {
+        if self.phase == Phase::Broadcast && self.is_log_stalled(now) {
             out.failed = Some(format!("the local log is more than {sync_ms} ms behind"));
             return;
         }
@@ -940,27 +949,27 @@ impl Leader {
         let learner = self.learner(link);
         if zxid.counter() == 0 {
             // The acknowledgement of the history. A second one follows UPTODATE.
-            if learner.stage == Stage::Syncing && zxid == epoch.zxid() {
-                learner.stage = Stage::Synced;
+            if learner.stage == HandlerStage::Syncing && zxid == epoch.zxid() {
+                learner.stage = HandlerStage::Synced;
                 learner.deadline = now.after_ms(sync_ms);
-                let given = learner.given;
+                let synced_to = learner.synced_to;
                 self.transfers.push((CnxnId::of_absent_learner(sid.0 as u8), CnxnId::of_learner(link)));
-                let told = TreeDigest::decode(packet.data.as_deref());
-                let agrees = self.compares_trees(now, link, told);
+                let reported = TreeDigest::decode(packet.data.as_deref());
+                let agrees = self.compare_trees(now, link, reported);
                 self.disconnect_other_trees(out);
                 if counts || !observer {
                     if agrees {
                         self.synced.insert(sid);
                     }
                     let acked = self.acked.entry(sid).or_default();
-                    *acked = given.max(*acked);
+                    *acked = synced_to.max(*acked);
                 }
                 if establishing {
                     self.establish_with_quorum(now, out);
-                } else if given <= self.committed {
+                } else if synced_to <= self.committed {
                     self.bring_up_to_date(link, now, out);
                 }
-            } else if learner.stage == Stage::Serving && !learner.observer && zxid == epoch.zxid() {
+            } else if learner.stage == HandlerStage::Serving && !learner.observer && zxid == epoch.zxid() {
                 self.on_next_epoch_ack(now, sid, out);
             }
             return;
@@ -982,7 +991,7 @@ impl Leader {
     fn on_revalidate(link: LearnerLinkId, packet: &Packet, out: &mut LeaderOutput) -> Result<(), Reason> {
         let data = packet.data.as_deref().unwrap_or_default();
         let revalidation = Revalidation::decode(data).map_err(|_| "its REVALIDATE names no session")?;
-        out.asks.push(OrderingRequest::Revalidate { cnxn: CnxnId::of_learner(link), revalidation });
+        out.requests.push(OrderingRequest::Revalidate { cnxn: CnxnId::of_learner(link), revalidation });
         Ok(())
     }
 
@@ -990,7 +999,7 @@ impl Leader {
         let unreadable = |error| format!("its REQUEST cannot be read: {error}");
         let data = packet.data.clone().unwrap_or_default();
         let request = ForwardedRequest::decode(&data).map_err(unreadable)?;
-        out.asks.push(OrderingRequest::of_request(
+        out.requests.push(OrderingRequest::of_request(
             CnxnId::of_learner(link),
             request,
             Arc::new(packet.auth.clone()),
@@ -1005,7 +1014,7 @@ impl Leader {
             WritesPacket::decode(&data).map_err(|error| format!("its WRITES cannot be read: {error}"))?;
         let writer = Writer::forwarded(CnxnId::of_learner(link), session, Arc::new(packet.auth.clone()));
         let writes = Writes::checked(writer, frames).ok_or("its WRITES has something else than writes of znodes")?;
-        out.asks.push(OrderingRequest::Writes(writes));
+        out.requests.push(OrderingRequest::Writes(writes));
         Ok(())
     }
 
@@ -1018,36 +1027,36 @@ impl Leader {
 
     /// Logs that a serving member is about to be removed. After a resignation, all leave.
     fn warn_of_leaving(&self, link: LearnerLinkId, why: &str) {
-        let serving = self.learners.get(&link).filter(|it| it.stage == Stage::Serving && self.resigned.is_none());
+        let serving =
+            self.learners.get(&link).filter(|it| it.stage == HandlerStage::Serving && self.resigned.is_none());
         if let Some(member) = serving.and_then(|learner| self.view.current().member(learner.sid)) {
             tracing::warn!("Server {} has left the ensemble: {why}", member.id);
         }
     }
 
-    fn remove(&mut self, link: LearnerLinkId) -> Option<Learner> {
+    fn remove(&mut self, link: LearnerLinkId) -> Option<LearnerHandler> {
         let learner = self.learners.remove(&link)?;
-        if matches!(learner.stage, Stage::Synced | Stage::Serving) {
+        if matches!(learner.stage, HandlerStage::Synced | HandlerStage::Serving) {
             self.transfers.push((CnxnId::of_learner(link), CnxnId::of_absent_learner(learner.sid.0 as u8)));
         }
         Some(learner)
     }
 
-    fn learner(&mut self, link: LearnerLinkId) -> &mut Learner {
+    fn learner(&mut self, link: LearnerLinkId) -> &mut LearnerHandler {
         self.learners.get_mut(&link).expect("a link of this leader's")
     }
 
-    fn at_stage(&self, is: impl Fn(Stage) -> bool) -> impl Iterator<Item = LearnerLinkId> {
+    fn at_stage(&self, is: impl Fn(HandlerStage) -> bool) -> impl Iterator<Item = LearnerLinkId> {
         self.learners.iter().filter(move |(_, learner)| is(learner.stage)).map(|(link, _)| *link)
     }
 }
 
-impl Learner {
-    fn wants(&self) -> CommitStyle {
-        let mut in_batches = self.knows_batches && self.stage == Stage::Serving;
+impl LearnerHandler {
+    fn commit_style(&self) -> CommitStyle {
+        let mut in_batches = self.knows_batches && self.stage == HandlerStage::Serving;
         if planted::is(Bug::OneCommitForApache) {
             in_batches = true;
         }
-
         match self.observer {
             true => CommitStyle::Informs,
             false if in_batches => CommitStyle::Whole,
@@ -1057,9 +1066,10 @@ impl Learner {
 
     /// Whether the learner gets proposals and commits: from the moment at which its synchronisation was put together.
     fn is_forwarded_to(&self) -> bool {
-        let mut is_forwarded_to = matches!(self.stage, Stage::Syncing | Stage::Synced | Stage::Serving);
+        let mut is_forwarded_to =
+            matches!(self.stage, HandlerStage::Syncing | HandlerStage::Synced | HandlerStage::Serving);
         if planted::is(Bug::ProposalsForwardedLate) {
-            is_forwarded_to = matches!(self.stage, Stage::Synced | Stage::Serving);
+            is_forwarded_to = matches!(self.stage, HandlerStage::Synced | HandlerStage::Serving);
         }
         is_forwarded_to
     }

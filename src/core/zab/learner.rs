@@ -83,7 +83,7 @@ pub struct LearnerOutput {
     /// The learner has taken over the leader's history, and serves clients.
     pub established: bool,
     /// The leader has started another epoch, and this server follows it.
-    pub went_on: bool,
+    pub rolled_over: bool,
     /// The configuration in force or the last seen one has changed.
     pub reconfigured: bool,
     /// Committed reconfigurations, each with the leader that it names, for observers of this server.
@@ -261,7 +261,7 @@ impl Learner {
         learner
     }
 
-    /// Apache's observers wait for the answers to their writes and syncs in the order in which the leader gave them.
+    /// Apache's observers wait for the replies to their writes and syncs in the order in which the leader gave them.
     /// One COMMIT for a batch does not tell where a sync was, so a follower that may have observers needs them all.
     fn knows_batches(&self) -> bool {
         !self.settings.observing.masters
@@ -343,8 +343,8 @@ impl Learner {
     /// Applies further commits, and handles the packets behind them.
     pub fn run_deferred(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
         if self.is_behind() {
-            self.apply_some(state);
-            self.work_off_deferred(state, out);
+            self.apply_committed(state);
+            self.process_deferred(state, out);
         }
     }
 
@@ -403,7 +403,6 @@ impl Learner {
         if planted::is(Bug::TailDroppedAtEnd) {
             last = Zxid::ZERO;
         }
-
         self.pending.drain(..).take_while(move |proposal| proposal.zxid <= last)
     }
 
@@ -445,7 +444,7 @@ impl Learner {
         }
         self.take_over(data_tree, state);
         self.stage = Stage::Syncing { from_snapshot: true };
-        self.work_off_deferred(state, out);
+        self.process_deferred(state, out);
     }
 
     /// The log was cut, and the replica has the resulting state.
@@ -455,7 +454,7 @@ impl Learner {
         self.logged = state.replica.committed();
         self.durable = self.logged;
         self.stage = Stage::Syncing { from_snapshot: false };
-        self.work_off_deferred(state, out);
+        self.process_deferred(state, out);
     }
 
     /// The state from the snapshot is durable.
@@ -463,7 +462,7 @@ impl Learner {
         assert_eq!(self.stage, Stage::Installing, "a state is installed at NEWLEADER");
         self.durable = self.logged;
         self.save_current(out);
-        self.work_off_deferred(state, out);
+        self.process_deferred(state, out);
     }
 
     /// The numbers of the last [`Effect::SaveEpochs`] are durable.
@@ -479,18 +478,18 @@ impl Learner {
                 self.epoch = self.epochs.current;
                 self.send(&Packet::bare(PacketKind::Ack, self.epoch.zxid()), out);
                 self.stage = Stage::Serving;
-                out.went_on = true;
+                out.rolled_over = true;
             }
             stage => unreachable!("epochs are saved at three stages only, not at {stage:?}"),
         }
-        self.work_off_deferred(state, out);
+        self.process_deferred(state, out);
     }
 
     pub fn durable(&mut self, zxid: Zxid, state: &mut State<'_>, out: &mut LearnerOutput) {
         self.durable = zxid.max(self.durable);
         if self.stage == Stage::Flushing && self.durable >= self.logged {
             self.save_current(out);
-            self.work_off_deferred(state, out);
+            self.process_deferred(state, out);
             return;
         }
         self.acknowledge(out);
@@ -589,7 +588,7 @@ impl Learner {
         self.is_busy() || self.is_between_epochs() || self.is_behind()
     }
 
-    fn work_off_deferred(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
+    fn process_deferred(&mut self, state: &mut State<'_>, out: &mut LearnerOutput) {
         while !self.defers()
             && out.failed.is_none()
             && let Some(packet) = self.deferred.pop_front()
@@ -920,7 +919,6 @@ impl Learner {
         if planted::is(Bug::CommitWithLeaderAlone) {
             durable = self.logged;
         }
-
         if self.stage == Stage::Serving {
             self.commit_up_to(durable.min(self.leader_has), state);
         }
@@ -939,12 +937,12 @@ impl Learner {
         let was_behind = self.is_behind();
         self.committed = self.committed.max(last);
         if !was_behind {
-            self.apply_some(state);
+            self.apply_committed(state);
         }
     }
 
     /// Applies committed proposals while the budget lasts.
-    fn apply_some(&mut self, state: &mut State<'_>) {
+    fn apply_committed(&mut self, state: &mut State<'_>) {
         let mut applied = 0;
         while self.is_behind() && !self.work.is_spent() {
             if applied % PREFETCH_BATCH == 0 && self.pending[0].zxid < self.committed {

@@ -157,7 +157,7 @@ pub struct Links {
     silent: BTreeMap<ElectionLinkId, Instant>,
     /// The peer of each socket, for the one socket in use per peer.
     owners: BTreeMap<ElectionLinkId, ServerId>,
-    peers: BTreeMap<ServerId, Peer>,
+    peers: BTreeMap<ServerId, ElectionLink>,
     /// Id for the next old observer that sends none. Counts down.
     next_anonymous: i64,
     /// Whether notifications announce the failure detector.
@@ -165,7 +165,7 @@ pub struct Links {
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct ElectionLink {
     link: Option<ElectionLinkId>,
     writing: bool,
     /// The message to write after the current one.
@@ -282,7 +282,7 @@ impl Links {
             }
             Event::SendGrant(to, token) => self.send_grant(to, token, effects),
             Event::RelayGrant(to, token) => {
-                let is_relay = |id: ServerId, peer: &Peer| peer.relays && id != to && self.view.is_voter(id);
+                let is_relay = |id: ServerId, peer: &ElectionLink| peer.relays && id != to && self.view.is_voter(id);
                 for (_, peer) in self.peers.iter_mut().filter(|(id, peer)| is_relay(**id, peer)) {
                     peer.grants.insert(to, token);
                     peer.write_next(self.has_detector, effects);
@@ -307,7 +307,7 @@ impl Links {
                 self.view = view;
                 self.expect_members();
                 for id in self.peers.keys().copied().collect::<Vec<_>>() {
-                    self.forget_stranger(id);
+                    self.forget_non_member(id);
                 }
             }
             Event::Timer => {}
@@ -363,13 +363,14 @@ impl Links {
         effects.push(Effect::Close { link });
         // The other server would not ask for a connection if it had one, so the one known here is dead.
         self.drop_link(sid, effects);
-        let told = hello.addresses.split('|').filter_map(HostPort::parse).filter(|address| !address.host.is_wildcard());
-        let mut addresses: Vec<HostPort> = told.take(HELLO_ADDRESSES_MAX).collect();
+        let advertised =
+            hello.addresses.split('|').filter_map(HostPort::parse).filter(|address| !address.host.is_wildcard());
+        let mut addresses: Vec<HostPort> = advertised.take(HELLO_ADDRESSES_MAX).collect();
         addresses.extend(self.configured(sid));
         addresses.dedup();
         if addresses.is_empty() {
             tracing::warn!("Invalid server id: {sid}");
-            self.forget_stranger(sid);
+            self.forget_non_member(sid);
             return;
         }
         let peer = self.peers.entry(sid).or_default();
@@ -422,7 +423,7 @@ impl Links {
         } else {
             tracing::debug!("Cannot open channel to {id} at election address {why}");
         }
-        self.forget_stranger(id);
+        self.forget_non_member(id);
         if refused {
             effects.push(Effect::Refused(id));
         }
@@ -532,7 +533,7 @@ impl Links {
                 effects.push(Effect::Refused(id));
             }
         }
-        self.forget_stranger(id);
+        self.forget_non_member(id);
     }
 
     /// Makes the socket the connection with a server, and closes the previous one.
@@ -594,7 +595,7 @@ impl Links {
         }
     }
 
-    fn wants_dial(&self, id: ServerId, peer: &Peer) -> bool {
+    fn wants_dial(&self, id: ServerId, peer: &ElectionLink) -> bool {
         let is_its_client = id < self.my_id && self.is_expected(id);
         let has_address = self.view.current().member(id).or(self.view.last_seen().member(id)).is_some();
         peer.link.is_none() && !peer.dialling && has_address && (peer.eager || is_its_client)
@@ -628,24 +629,24 @@ impl Links {
         self.view.is_voter(id) || notifies_observers && self.view.current().is_observer(id)
     }
 
-    fn is_stranger(&self, id: ServerId) -> bool {
+    fn is_non_member(&self, id: ServerId) -> bool {
         self.view.current().member(id).is_none() && self.view.last_seen().member(id).is_none()
     }
 
     fn has_room_for(&self, id: ServerId) -> bool {
-        let strangers = self.peers.keys().filter(|id| self.is_stranger(**id)).count();
-        !self.is_stranger(id) || self.peers.contains_key(&id) || strangers < NON_MEMBERS_MAX
+        let non_members = self.peers.keys().filter(|id| self.is_non_member(**id)).count();
+        !self.is_non_member(id) || self.peers.contains_key(&id) || non_members < NON_MEMBERS_MAX
     }
 
-    fn forget_stranger(&mut self, id: ServerId) {
+    fn forget_non_member(&mut self, id: ServerId) {
         let is_idle = self.peers.get(&id).is_some_and(|peer| peer.link.is_none() && !peer.dialling);
-        if is_idle && self.is_stranger(id) {
+        if is_idle && self.is_non_member(id) {
             self.peers.remove(&id);
         }
     }
 }
 
-impl Peer {
+impl ElectionLink {
     /// Writes the next waiting message, unless one is being written. `has_detector`: this server announces it.
     fn write_next(&mut self, has_detector: bool, effects: &mut Vec<Effect>) {
         if self.writing {

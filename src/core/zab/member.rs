@@ -204,7 +204,6 @@ impl Member {
             if !is_host(host) {
                 return Err(wrong_form());
             }
-
             let quorum_port = peer_port(key, host, quorum)?;
             let election_port = peer_port(key, host, election)?;
             if quorum_port == election_port {

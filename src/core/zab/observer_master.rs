@@ -33,7 +33,7 @@ pub struct Source<'a> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Stage {
+enum ObserverStage {
     /// The observer has sent nothing yet.
     Connected,
     /// LEADERINFO was sent.
@@ -47,7 +47,7 @@ enum Stage {
 #[derive(Debug)]
 struct Observer {
     sid: ServerId,
-    stage: Stage,
+    stage: ObserverStage,
     /// The link ends if no packet arrives before this time.
     deadline: Instant,
     kind: PeerKind,
@@ -79,13 +79,16 @@ impl ObserverMaster {
 
     /// Observers that serve, with their links.
     pub fn serving(&self) -> Vec<(ServerId, LearnerLinkId)> {
-        let serving = self.observers.iter().filter(|(_, observer)| observer.stage == Stage::Serving);
+        let serving = self.observers.iter().filter(|(_, observer)| observer.stage == ObserverStage::Serving);
         serving.map(|(link, observer)| (observer.sid, *link)).collect()
     }
 
     /// The observer of this link, if it serves.
     pub fn serves(&self, link: LearnerLinkId) -> Option<ServerId> {
-        self.observers.get(&link).filter(|observer| observer.stage == Stage::Serving).map(|observer| observer.sid)
+        self.observers
+            .get(&link)
+            .filter(|observer| observer.stage == ObserverStage::Serving)
+            .map(|observer| observer.sid)
     }
 
     /// All links, for closing them when the role ends.
@@ -96,7 +99,7 @@ impl ObserverMaster {
     pub fn connected(&mut self, now: Instant, link: LearnerLinkId) {
         let deadline = now.after_ms(self.settings.init_ms());
         let sid = ServerId::NOBODY;
-        let stage = Stage::Connected;
+        let stage = ObserverStage::Connected;
         let kind = PeerKind::Apache;
         self.observers.insert(link, Observer { sid, stage, deadline, kind });
     }
@@ -107,7 +110,9 @@ impl ObserverMaster {
 
     /// An observer has received another part of its synchronisation, so its timeout starts again.
     pub fn progressed(&mut self, now: Instant, link: LearnerLinkId) {
-        if let Some(observer) = self.observers.get_mut(&link).filter(|observer| observer.stage == Stage::Syncing) {
+        if let Some(observer) =
+            self.observers.get_mut(&link).filter(|observer| observer.stage == ObserverStage::Syncing)
+        {
             observer.deadline = now.after_ms(self.settings.init_ms());
         }
     }
@@ -126,34 +131,34 @@ impl ObserverMaster {
         effects: &mut Vec<Effect>,
     ) {
         let Some(observer) = self.observers.get_mut(&link) else { return };
-        if observer.stage == Stage::Serving {
+        if observer.stage == ObserverStage::Serving {
             observer.deadline = now.after_ms(self.settings.sync_ms());
         }
         let cnxn = CnxnId::of_learner(link);
         let data = packet.data.as_deref().unwrap_or_default();
         let result = match (observer.stage, packet.kind) {
-            (Stage::Connected, PacketKind::ObserverInfo) => self.on_observer_info(link, data, source, effects),
-            (Stage::Connected, kind) => Err(format!("unexpected {kind:?}: this port serves only observers")),
-            (Stage::Asked, PacketKind::AckEpoch) => {
+            (ObserverStage::Connected, PacketKind::ObserverInfo) => self.on_observer_info(link, data, source, effects),
+            (ObserverStage::Connected, kind) => Err(format!("unexpected {kind:?}: this port serves only observers")),
+            (ObserverStage::Asked, PacketKind::AckEpoch) => {
                 self.synchronize(now, link, packet.zxid, source, effects);
                 Ok(())
             }
-            (Stage::Syncing, PacketKind::Ack) if packet.zxid == self.epoch.zxid() => {
-                observer.stage = Stage::Serving;
+            (ObserverStage::Syncing, PacketKind::Ack) if packet.zxid == self.epoch.zxid() => {
+                observer.stage = ObserverStage::Serving;
                 observer.deadline = now.after_ms(self.settings.sync_ms());
                 send(link, &Packet::bare(PacketKind::UpToDate, Zxid(-1)), effects);
                 Ok(())
             }
             // The second acknowledgement, for UPTODATE, or that of an epoch that has ended since.
-            (Stage::Syncing | Stage::Serving, PacketKind::Ack) if packet.zxid.counter() == 0 => Ok(()),
-            (Stage::Serving, PacketKind::Ping) => {
+            (ObserverStage::Syncing | ObserverStage::Serving, PacketKind::Ack) if packet.zxid.counter() == 0 => Ok(()),
+            (ObserverStage::Serving, PacketKind::Ping) => {
                 source.replica.relay_touches(quorum::decode_touches(data));
                 Ok(())
             }
-            (Stage::Serving, PacketKind::Revalidate) => Revalidation::decode(data)
+            (ObserverStage::Serving, PacketKind::Revalidate) => Revalidation::decode(data)
                 .map(|revalidation| source.replica.handle(now, OrderingRequest::Revalidate { cnxn, revalidation }))
                 .map_err(|_| "its REVALIDATE names no session".to_owned()),
-            (Stage::Serving, PacketKind::Request) => {
+            (ObserverStage::Serving, PacketKind::Request) => {
                 readable(&packet).map(|request| source.replica.relay(cnxn, request, packet.auth))
             }
             (stage, kind) => Err(format!("unexpected {kind:?} {} at stage {stage:?}", packet.zxid)),
@@ -165,13 +170,13 @@ impl ObserverMaster {
 
     /// This server has started another epoch, and takes its observers along: they have every earlier transaction, and
     /// get all later ones after this message. Observers that do not support this must connect again.
-    pub fn go_on(&mut self, epoch: Epoch, effects: &mut Vec<Effect>) {
+    pub fn roll_over(&mut self, epoch: Epoch, effects: &mut Vec<Effect>) {
         self.epoch = epoch;
-        let told = self.observers.iter().filter(|(_, observer)| observer.stage != Stage::Connected);
-        let told: Vec<(LearnerLinkId, bool)> =
-            told.map(|(link, it)| (*link, it.stage != Stage::Asked && !it.kind.is_apache())).collect();
-        for (link, goes_on) in told {
-            if goes_on {
+        let announced = self.observers.iter().filter(|(_, observer)| observer.stage != ObserverStage::Connected);
+        let announced: Vec<(LearnerLinkId, bool)> =
+            announced.map(|(link, it)| (*link, it.stage != ObserverStage::Asked && !it.kind.is_apache())).collect();
+        for (link, can_follow) in announced {
+            if can_follow {
                 send(link, &Packet::bare(PacketKind::NewLeader, epoch.zxid()), effects);
             } else {
                 self.refuse(link, "the epoch ended before it could follow: it must connect again", effects);
@@ -179,12 +184,12 @@ impl ObserverMaster {
         }
     }
 
-    /// Sends observers the transactions committed since the last call, and the leader's answers to those that asked:
-    /// each answer after its transaction and before any later one. See
-    /// [`Leader::answer`](super::leader::Leader::answer).
-    pub fn tell(&mut self, answers: Vec<(Zxid, OrderingReply)>, history: &History, effects: &mut Vec<Effect>) {
-        for (mut behind, answer) in answers {
-            if let Some((link, packet)) = effect::packet_of_answer(&answer)
+    /// Sends observers the transactions committed since the last call, and the leader's replies to those that asked:
+    /// each reply after its transaction and before any later one. See
+    /// [`Leader::queue_reply`](super::leader::Leader::queue_reply).
+    pub fn publish(&mut self, replies: Vec<(Zxid, OrderingReply)>, history: &History, effects: &mut Vec<Effect>) {
+        for (mut behind, reply) in replies {
+            if let Some((link, packet)) = effect::reply_packet(&reply)
                 && self.observers.contains_key(&link)
             {
                 if planted::is(Bug::RepliesAfterBatch) {
@@ -202,7 +207,7 @@ impl ObserverMaster {
         if until <= self.informed {
             return;
         }
-        let synced = |observer: &Observer| matches!(observer.stage, Stage::Syncing | Stage::Serving);
+        let synced = |observer: &Observer| matches!(observer.stage, ObserverStage::Syncing | ObserverStage::Serving);
         let links: Vec<LearnerLinkId> =
             self.observers.iter().filter(|(_, observer)| synced(observer)).map(|(link, _)| *link).collect();
         match history.after(self.informed) {
@@ -246,7 +251,7 @@ impl ObserverMaster {
         }
         self.next_ping = now.after_ms(self.settings.tick_ms / 2);
         let ping = Packet::bare(PacketKind::Ping, self.informed);
-        for (link, _) in self.observers.iter().filter(|(_, observer)| observer.stage == Stage::Serving) {
+        for (link, _) in self.observers.iter().filter(|(_, observer)| observer.stage == ObserverStage::Serving) {
             send(*link, &ping, effects);
         }
     }
@@ -277,7 +282,7 @@ impl ObserverMaster {
         }
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
         observer.sid = sid;
-        observer.stage = Stage::Asked;
+        observer.stage = ObserverStage::Asked;
         observer.kind = info.kind;
         let mut version = Vec::with_capacity(4);
         version.put_int(quorum::PROTOCOL_VERSION);
@@ -295,10 +300,10 @@ impl ObserverMaster {
         effects: &mut Vec<Effect>,
     ) {
         // Brings the other observers up to date first, so that all get the same from here on.
-        self.tell(source.replica.take_learner_replies(), source.history, effects);
+        self.publish(source.replica.take_learner_replies(), source.history, effects);
         let deadline = now.after_ms(self.settings.init_ms());
         let observer = self.observers.get_mut(&link).expect("looked up by the caller");
-        observer.stage = Stage::Syncing;
+        observer.stage = ObserverStage::Syncing;
         observer.deadline = deadline;
         let newest = source.history.newest();
         let plan = source.history.plan(last);

@@ -26,14 +26,14 @@ use std::collections::BTreeSet;
 use self::backoff::Backoff;
 use self::commit_guard::CommitGuard;
 use self::dialing::Redials;
-use self::disk_work::DiskWork;
+use self::disk_work::DiskActivity;
 use self::epoch_rollover::Rollover;
 pub use self::integrity::DataCondition;
 use self::integrity::Integrity;
 use self::leases::Renewals;
 use self::lost_leader::LostLeader;
 use self::quorum_wait::QuorumWait;
-use self::read_only::answer_read_only;
+use self::read_only::handle_read_only;
 use self::shutdown::ShutdownPhase;
 use self::status::{Counts, Times};
 use self::succession::Succession;
@@ -153,7 +153,7 @@ impl Stored {
     }
 }
 
-/// Output of [`Peer::pump`]. `node::ordering` carries it out: effects, batches, answers, and then the log.
+/// Output of [`Peer::pump`]. `node::ordering` carries it out: effects, batches, replies, and then the log.
 #[derive(Default, Debug)]
 pub struct Output {
     /// Transactions to append to the log. No element is empty.
@@ -161,8 +161,8 @@ pub struct Output {
     pub effects: Vec<Effect>,
     /// Committed transactions, for all client shards.
     pub batches: Vec<CommitBatch>,
-    /// Answers for single client shards.
-    pub answers: Vec<OrderingReply>,
+    /// Replies for single client shards.
+    pub replies: Vec<OrderingReply>,
 }
 
 /// Settings for ordering and applying transactions.
@@ -283,7 +283,7 @@ pub struct Peer {
     /// The last transaction handed over to the log, and the last durable one: `durable <= appended`.
     appended: Zxid,
     durable: Zxid,
-    disk_work: DiskWork,
+    disk_work: DiskActivity,
     integrity: Integrity,
     guard: CommitGuard,
     succession: Succession,
@@ -354,7 +354,7 @@ impl Peer {
             stored: None,
             appended: last,
             durable: last,
-            disk_work: DiskWork::default(),
+            disk_work: DiskActivity::default(),
             integrity,
             guard: CommitGuard::default(),
             succession: Succession::default(),
@@ -393,10 +393,10 @@ impl Peer {
         match event {
             Event::Durable(_) | Event::EpochsSaved if self.unconfigured > 0 => self.hold_until_configured(event),
             Event::Request(OrderingRequest::Lease(request)) => self.request_lease(request),
-            Event::Request(ask) => self.on_ask(now, wall, ask),
+            Event::Request(request) => self.on_request(now, wall, request),
             Event::Elected(leader, supporters) => self.on_elected(now, wall, leader, supporters),
             Event::VoterLooking(voter, epoch, lost) => {
-                self.on_voter_looks(voter, epoch, &lost);
+                self.on_voter_looking(voter, epoch, &lost);
                 self.leave_if_leader(voter);
             }
             Event::LeaderSuspected(leader) => self.on_leader_suspected(leader),
@@ -411,7 +411,7 @@ impl Peer {
             Event::Progress(link) => self.on_progress(now, link),
             Event::SnapshotReceived(link, mut data_tree) => {
                 data_tree.set_extended_types(self.ordering.extended_types);
-                self.as_learner(link, |learner, state, out| learner.snapshot_received(now, *data_tree, state, out));
+                self.with_learner(link, |learner, state, out| learner.snapshot_received(now, *data_tree, state, out));
             }
             Event::LinkLost(link, why) => self.on_link_lost(now, link, &why),
             Event::Durable(zxid) => self.on_durable(zxid),
@@ -425,13 +425,13 @@ impl Peer {
             Event::Truncated => self.on_rolled_back(now),
             Event::Installed => self.on_installed(),
             Event::Configured => self.on_configured(now, wall),
-            Event::Renamed(version) => self.as_leader(now, wall, |leader, _, _| leader.renamed(version)),
+            Event::Renamed(version) => self.with_leader(now, wall, |leader, _, _| leader.renamed(version)),
             Event::Adopted(config) => self.on_adopted(config),
             Event::Leave => self.on_leave(now),
             Event::Stored(stored) => self.on_stored(stored),
             Event::Left => self.leaving = Some(ShutdownPhase::Left),
             Event::SkipEpochs(epoch) => self.skip_epochs(epoch),
-            Event::RestoreBackup(data_tree) => self.begin_again(data_tree),
+            Event::RestoreBackup(data_tree) => self.restore_backup(data_tree),
             Event::Tick => {
                 self.times.turn(now);
                 self.on_tick(now, wall);
@@ -455,7 +455,7 @@ impl Peer {
             for event in std::mem::take(&mut self.held) {
                 self.handle(now, wall, event);
             }
-            self.as_leader(now, wall, |leader, _, out| leader.config_saved(now, out));
+            self.with_leader(now, wall, |leader, _, out| leader.config_saved(now, out));
         }
     }
 
@@ -483,8 +483,8 @@ impl Peer {
             Role::Leading(leading) => leading.leader.progressed(now, link),
             Role::Following(following) if following.learner.link() == link => following.learner.progressed(now),
             Role::Following(following) => {
-                if let Some(it) = &mut following.observers {
-                    it.progressed(now, link);
+                if let Some(observers) = &mut following.observers {
+                    observers.progressed(now, link);
                 }
             }
             _ => {}
@@ -493,20 +493,20 @@ impl Peer {
 
     fn on_durable(&mut self, zxid: Zxid) {
         self.durable = zxid.max(self.durable);
-        self.tell_if_caught_up();
+        self.report_if_caught_up();
         match &mut self.role {
             Role::Leading(leading) => leading.leader.durable(zxid),
             Role::Following(following) => {
                 let link = following.learner.link();
-                self.as_learner(link, |learner, state, out| learner.durable(zxid, state, out));
+                self.with_learner(link, |learner, state, out| learner.durable(zxid, state, out));
             }
             _ => self.look_when_settled(),
         }
     }
 
-    fn on_stored(&mut self, told: Stored) {
-        let after = self.stored.map_or(told.after, |stored| stored.after.max(told.after));
-        self.stored = Some(Stored { after, ..told });
+    fn on_stored(&mut self, reported: Stored) {
+        let after = self.stored.map_or(reported.after, |stored| stored.after.max(reported.after));
+        self.stored = Some(Stored { after, ..reported });
     }
 
     fn on_history_lost(&mut self) {
@@ -514,7 +514,7 @@ impl Peer {
         if matches!(self.role, Role::Following(_)) {
             self.end_role("the history on disk is unusable");
         }
-        self.let_clients_go("the history on disk is unusable");
+        self.close_held_clients("the history on disk is unusable");
         self.disk_work.end();
         self.appended = Zxid::ZERO;
         self.durable = Zxid::ZERO;
@@ -522,7 +522,7 @@ impl Peer {
         self.guard.forget();
         // As on disk.
         self.epochs.current = Epoch::default();
-        self.log_begins_again();
+        self.reset_stored_log();
         self.succession.appoint(None);
         self.history = History::new(Zxid::ZERO, self.settings.history);
         self.settle_with(DataTree::with_types(self.ordering.extended_types));
@@ -531,13 +531,13 @@ impl Peer {
 
     fn on_link_lost(&mut self, now: Instant, link: LearnerLinkId, why: &str) {
         // The last packet of a leader may name its successor.
-        self.as_learner(link, |learner, state, out| learner.finish_work(state, out));
+        self.with_learner(link, |learner, state, out| learner.finish_work(state, out));
         match &mut self.role {
             Role::Leading(leading) => leading.leader.lost(link),
             Role::Following(following) if following.learner.link() == link => self.on_master_link_lost(now, why),
             Role::Following(following) => {
-                if let Some(it) = &mut following.observers {
-                    it.lost(link);
+                if let Some(observers) = &mut following.observers {
+                    observers.lost(link);
                 }
             }
             _ => {}
@@ -546,7 +546,7 @@ impl Peer {
 
     /// Finishes the work of all events since the last call, and returns the actions for the driver.
     pub fn pump(&mut self, now: Instant) -> Output {
-        self.mind_held_clients();
+        self.check_held_clients();
         self.pump_role(now);
         self.forward_lease_requests();
         // By now, observers have got all that a learner has added to the history.
@@ -593,10 +593,10 @@ impl Peer {
                         self.times.committed(self.at.1, batch, mode);
                     }
                     self.output.batches.extend(batch);
-                    self.output.answers.append(&mut replica.take_replies());
-                    let answers = replica.take_learner_replies();
+                    self.output.replies.append(&mut replica.take_replies());
+                    let replies = replica.take_learner_replies();
                     if let Some(observers) = observers {
-                        observers.tell(answers, &self.history, &mut self.output.effects);
+                        observers.publish(replies, &self.history, &mut self.output.effects);
                     }
                     let mut out = learner::LearnerOutput::default();
                     learner.forward(replica.take_forwards(), &mut out);
@@ -606,9 +606,9 @@ impl Peer {
             _ => {}
         }
         if self.held_until.is_some()
-            && let Some(answers) = self.replica_mut().map(Replica::take_replies)
+            && let Some(replies) = self.replica_mut().map(Replica::take_replies)
         {
-            self.output.answers.extend(answers);
+            self.output.replies.extend(replies);
         }
         if let Some(zxid) = self.output.log.last().and_then(Unlogged::last_zxid) {
             self.appended = zxid;
@@ -737,28 +737,28 @@ impl Peer {
         matches!(&self.role, Role::Following(following) if following.learner.wants_no_packets())
     }
 
-    fn on_ask(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
+    fn on_request(&mut self, now: Instant, wall: WallMs, request: OrderingRequest) {
         if self.leaving.is_some() {
             return;
         }
-        if let OrderingRequest::OpenSession { cnxn, .. } | OrderingRequest::Attach { cnxn, .. } = &ask
-            && !self.throttle.admits(now, matches!(ask, OrderingRequest::OpenSession { .. }))
+        if let OrderingRequest::OpenSession { cnxn, .. } | OrderingRequest::Attach { cnxn, .. } = &request
+            && !self.throttle.admits(now, matches!(request, OrderingRequest::OpenSession { .. }))
         {
-            self.output.answers.push(OrderingReply::Throttled(*cnxn));
+            self.output.replies.push(OrderingReply::Throttled(*cnxn));
             return;
         }
         if self.held_until.is_some()
             && let Some(replica) = self.replica_mut()
         {
-            replica.handle(now, ask);
+            replica.handle(now, request);
             return;
         }
         match &mut self.role {
-            Role::Leading(_) => self.order(now, wall, ask),
-            Role::Following(following) if following.learner.is_established() => following.replica.handle(now, ask),
+            Role::Leading(_) => self.order(now, wall, request),
+            Role::Following(following) if following.learner.is_established() => following.replica.handle(now, request),
             Role::Looking(replica) => {
                 if let Some(sessions) = &mut self.read_only {
-                    self.output.answers.extend(answer_read_only(sessions, replica.data_tree(), now, ask));
+                    self.output.replies.extend(handle_read_only(sessions, replica.data_tree(), now, request));
                 }
             }
             // The client gets an error, because the server stops serving.
@@ -767,63 +767,69 @@ impl Peer {
     }
 
     /// Passes a request to the leader's pipeline, unless it has to wait.
-    fn order(&mut self, now: Instant, wall: WallMs, mut ask: OrderingRequest) {
+    fn order(&mut self, now: Instant, wall: WallMs, mut request: OrderingRequest) {
         if let Some(pipeline) = self.pipeline_mut()
-            && !pipeline.admits(&mut ask)
+            && !pipeline.admits(&mut request)
         {
-            let Some(oldest) = pipeline.defer(ask) else { return };
+            let Some(oldest) = pipeline.defer(request) else { return };
             self.order_deferred(now, wall, oldest);
             return;
         }
-        self.order_admitted(now, wall, ask);
+        self.order_admitted(now, wall, request);
     }
 
     /// Like [`Peer::order`], for a request that has had its turn.
-    fn order_admitted(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
-        if let Some(ask) = self.wait_for_quorum(now, ask) {
-            self.order_with(now, wall, ask, None);
+    fn order_admitted(&mut self, now: Instant, wall: WallMs, request: OrderingRequest) {
+        if let Some(request) = self.wait_for_quorum(now, request) {
+            self.order_with(now, wall, request, None);
         }
     }
 
     /// Orders a request. A reconfiguration is first turned into a configuration, because only the leader knows the
     /// progress of each server. `connected` are the servers that can take part in it, if they were asked.
-    fn order_with(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest, connected: Option<BTreeSet<ServerId>>) {
+    fn order_with(
+        &mut self,
+        now: Instant,
+        wall: WallMs,
+        request: OrderingRequest,
+        connected: Option<BTreeSet<ServerId>>,
+    ) {
         let Role::Leading(leading) = &mut self.role else { return };
         let Leading { leader, state: LeaderState::Ordering(pipeline), full, .. } = leading.as_mut() else { return };
         if leader.has_resigned() {
-            self.turn_away(&ask);
+            self.reject(&request);
             return;
         }
         if let Some(full) = full {
-            full.waiting.push_back(ask);
+            full.waiting.push_back(request);
             if full.overflows() {
                 self.end_role("too many requests wait for the next epoch");
             }
             return;
         }
-        let OrderingRequest::Writes(writes) = &ask else {
-            pipeline.handle(now, wall, ask);
+        let OrderingRequest::Writes(writes) = &request else {
+            pipeline.handle(now, wall, request);
             return;
         };
         pipeline.support_keeper(leader.keeper_support());
         match writes.first_op() {
             Some(OpCode::Reconfig) if self.settings.reconfig => {}
             _ => {
-                pipeline.handle(now, wall, ask);
+                pipeline.handle(now, wall, request);
                 return;
             }
         }
         let zxid = pipeline.next_zxid();
-        let mut request = writes.first();
+        let mut write = writes.first();
         let mut next = None;
-        if let WriteOp::Reconfig(asked) = &request.op {
+        if let WriteOp::Reconfig(reconfig) = &write.op {
             let connected = connected.unwrap_or_else(|| leader.heard());
-            request.op = match leader.next_config(asked, zxid, &connected) {
+            write.op = match leader.next_config(reconfig, zxid, &connected) {
                 Ok(config) => WriteOp::Configure(next.insert(config).to_string()),
                 Err(code) => WriteOp::Refused(code),
             };
         }
-        pipeline.write(now, wall, request);
+        pipeline.write(now, wall, write);
         let is_accepted = || pipeline.head().tree().get(tree::CONFIG).is_some_and(|node| node.meta().mzxid == zxid);
         if let Some(config) = next
             && is_accepted()
@@ -837,11 +843,11 @@ impl Peer {
     }
 
     /// Closes the connection of a client whose request this leader can neither order nor keep.
-    fn turn_away(&mut self, ask: &OrderingRequest) {
-        if let Some(cnxn) = ask.cnxn()
+    fn reject(&mut self, request: &OrderingRequest) {
+        if let Some(cnxn) = request.cnxn()
             && !cnxn.is_learner()
         {
-            self.output.answers.push(OrderingReply::Undecided(cnxn));
+            self.output.replies.push(OrderingReply::Undecided(cnxn));
         }
     }
 
@@ -901,7 +907,7 @@ impl Peer {
             wait: None,
             drained: None,
         }));
-        self.after_leader(now, wall, out);
+        self.apply_leader_output(now, wall, out);
     }
 
     /// The id of the first session in a role that begins now.
@@ -940,9 +946,9 @@ impl Peer {
             self.times.compared(now, packet.zxid, following.replica.committed());
         }
         if matches!(self.role, Role::Leading(_)) {
-            self.as_leader(now, wall, |leader, past, out| {
-                leader.received(now, link, &packet, past, out);
-                if let [OrderingRequest::Writes(writes)] = &mut out.asks[..] {
+            self.with_leader(now, wall, |leader, sources, out| {
+                leader.received(now, link, &packet, sources, out);
+                if let [OrderingRequest::Writes(writes)] = &mut out.requests[..] {
                     writes.set_precomputed(precomputed);
                 }
             });
@@ -955,7 +961,7 @@ impl Peer {
                 observers.received(now, link, packet, &mut source, &mut self.output.effects);
             }
         } else if mode.is_some() || !self.refuses_history(now, &packet) {
-            self.as_learner(link, |learner, state, out| learner.received(now, packet, state, out));
+            self.with_learner(link, |learner, state, out| learner.received(now, packet, state, out));
         }
     }
 
@@ -963,10 +969,12 @@ impl Peer {
         self.disk_work.end();
         self.recognize_lost_leader();
         match &self.role {
-            Role::Leading(_) => self.as_leader(now, wall, |leader, past, out| leader.epochs_saved(now, past, out)),
+            Role::Leading(_) => {
+                self.with_leader(now, wall, |leader, sources, out| leader.epochs_saved(now, sources, out))
+            }
             Role::Following(following) => {
                 let link = following.learner.link();
-                self.as_learner(link, |learner, state, out| learner.epochs_saved(now, state, out));
+                self.with_learner(link, |learner, state, out| learner.epochs_saved(now, state, out));
             }
             _ => self.look_when_settled(),
         }
@@ -1010,11 +1018,11 @@ impl Peer {
         self.appended = last;
         self.durable = last;
         self.history.truncate(last);
-        self.log_begins_again();
+        self.reset_stored_log();
         match &self.role {
             Role::Following(following) => {
                 let link = following.learner.link();
-                self.as_learner(link, |learner, state, out| learner.truncated(now, state, out));
+                self.with_learner(link, |learner, state, out| learner.truncated(now, state, out));
             }
             _ => self.look_when_settled(),
         }
@@ -1031,7 +1039,7 @@ impl Peer {
     }
 
     /// The next transaction starts a new log: the earlier one is gone or unreliable.
-    fn log_begins_again(&mut self) {
+    fn reset_stored_log(&mut self) {
         let after = self.appended;
         if let Some(stored) = &mut self.stored {
             stored.after = after;
@@ -1045,18 +1053,18 @@ impl Peer {
             self.appended = data_tree.tree().zxid();
             self.durable = self.appended;
         }
-        self.log_begins_again();
+        self.reset_stored_log();
         match &self.role {
             Role::Following(following) => {
                 let link = following.learner.link();
-                self.as_learner(link, |learner, state, out| learner.installed(state, out));
+                self.with_learner(link, |learner, state, out| learner.installed(state, out));
             }
             _ => self.look_when_settled(),
         }
     }
 
     fn on_tick(&mut self, now: Instant, wall: WallMs) {
-        self.hold_on(now);
+        self.check_hold_timeout(now);
         if let Some(replica) = self.replica_mut() {
             replica.tick(now);
         }
@@ -1072,9 +1080,9 @@ impl Peer {
                 {
                     self.counts.expired_sessions += pipeline.tick(now, wall, None) as u64;
                 }
-                self.as_leader(now, wall, |leader, past, out| {
+                self.with_leader(now, wall, |leader, sources, out| {
                     leader.tick(now, out);
-                    leader.synchronize_waiting(now, past, out);
+                    leader.synchronize_waiting(now, sources, out);
                 });
             }
             Role::Following(following) => {
@@ -1082,10 +1090,10 @@ impl Peer {
                     observers.tick(now, &mut self.output.effects);
                 }
                 let link = following.learner.link();
-                self.as_learner(link, |learner, _, out| learner.tick(now, out));
-                self.mind_silence(now);
+                self.with_learner(link, |learner, _, out| learner.tick(now, out));
+                self.check_first_packet_timeout(now);
             }
-            Role::Looking(_) => self.look_on(now, wall),
+            Role::Looking(_) => self.tick_read_only(now, wall),
             Role::Settling(_) => {
                 if self.backoff.tick(now) {
                     self.look_when_settled();

@@ -249,8 +249,8 @@ impl Hierarchy {
                 *hierarchy.group_weights.entry(group).or_insert(0) += weight;
             }
         }
-        let homeless = members.values().find(|member| member.votes() && !hierarchy.group_of.contains_key(&member.id));
-        if let Some(Member { id, .. }) = homeless {
+        let ungrouped = members.values().find(|member| member.votes() && !hierarchy.group_of.contains_key(&member.id));
+        if let Some(Member { id, .. }) = ungrouped {
             return Err(QuorumError::new(&format!("server.{id}"), format!("Server {id}is not in a group"), ""));
         }
         if hierarchy.group_weights.values().all(|weight| *weight == 0) {

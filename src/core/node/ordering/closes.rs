@@ -32,21 +32,21 @@ pub(super) struct Closes {
 impl Closes {
     /// Whether a request may be passed on now. Otherwise it must go to [`Closes::defer`].
     #[inline]
-    pub(super) fn admits(&self, ask: &OrderingRequest) -> bool {
+    pub(super) fn admits(&self, request: &OrderingRequest) -> bool {
         if self.waiting.is_empty() && self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX) {
             return true;
         }
-        let OrderingRequest::Writes(writes) = ask else { return true };
-        closed_by(ask).is_none() && !self.cnxns.contains_key(&writes.writer.cnxn)
+        let OrderingRequest::Writes(writes) = request else { return true };
+        closed_by(request).is_none() && !self.cnxns.contains_key(&writes.writer.cnxn)
     }
 
-    pub(super) fn defer(&mut self, ask: OrderingRequest) {
-        *self.cnxns.entry(ask.cnxn().expect("only writes wait")).or_default() += 1;
-        self.waiting.push_back(ask);
+    pub(super) fn defer(&mut self, request: OrderingRequest) {
+        *self.cnxns.entry(request.cnxn().expect("only writes wait")).or_default() += 1;
+        self.waiting.push_back(request);
     }
 
     /// A close is passed on. `data_tree` has its session.
-    pub(super) fn passed_on(&mut self, now: Instant, session: SessionId, data_tree: &DataTree) {
+    pub(super) fn record_forwarded(&mut self, now: Instant, session: SessionId, data_tree: &DataTree) {
         self.uncommitted.add((session, now), data_tree.close_session_work(session));
     }
 
@@ -65,20 +65,20 @@ impl Closes {
 
     /// The oldest waiting request, if it may be passed on now.
     pub(super) fn next_admitted(&mut self) -> Option<OrderingRequest> {
-        let ask = self.waiting.pop_front_if(|_| self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX))?;
-        let cnxn = ask.cnxn().expect("only writes wait");
+        let request = self.waiting.pop_front_if(|_| self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX))?;
+        let cnxn = request.cnxn().expect("only writes wait");
         let waiting = self.cnxns.get_mut(&cnxn).expect("it was counted");
         *waiting -= 1;
         if *waiting == 0 {
             self.cnxns.remove(&cnxn);
         }
-        Some(ask)
+        Some(request)
     }
 }
 
 /// The session that a request closes.
 #[inline]
-pub(super) fn closed_by(ask: &OrderingRequest) -> Option<SessionId> {
-    let OrderingRequest::Writes(writes) = ask else { return None };
+pub(super) fn closed_by(request: &OrderingRequest) -> Option<SessionId> {
+    let OrderingRequest::Writes(writes) = request else { return None };
     (writes.count() == 1 && writes.first_op() == Some(OpCode::CloseSession)).then_some(writes.writer.session)
 }

@@ -136,25 +136,25 @@ fn ephemeral_znodes_can_be_listed_on_a_full_disk() {
     let (mut ordering, session) = on_a_full_disk();
     let list = |xid| write(session, xid, (OpCode::GetEphemerals, b"\0\0\0\x01/".to_vec()));
     ordering.order(Instant(0), WallMs(0), vec![list(1)].drain(..));
-    assert_eq!(ordering.held.asks.len(), 0);
+    assert_eq!(ordering.blocked.requests.len(), 0);
     ordering.order(Instant(0), WallMs(0), vec![write(session, 2, create("/a", 0)), list(3)].drain(..));
-    assert_eq!(ordering.held.asks.len(), 2, "replies keep their order");
+    assert_eq!(ordering.blocked.requests.len(), 2, "replies keep their order");
 }
 
 #[test]
 fn a_session_can_end_on_a_full_disk_and_replies_keep_their_order() {
     let (mut ordering, session) = on_a_full_disk();
     let ops = [create("/a", 0), close(), create("/b", 0)];
-    let asks = ops.into_iter().zip(1..).map(|(op, xid)| write(session, xid, op));
-    ordering.order(Instant(0), WallMs(0), asks.collect::<Vec<_>>().drain(..));
-    assert_eq!(ordering.held.asks.len(), 3);
+    let requests = ops.into_iter().zip(1..).map(|(op, xid)| write(session, xid, op));
+    ordering.order(Instant(0), WallMs(0), requests.collect::<Vec<_>>().drain(..));
+    assert_eq!(ordering.blocked.requests.len(), 3);
     ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS), WallMs(0));
-    assert_eq!(ordering.held.asks.len(), 3, "they wait for room");
+    assert_eq!(ordering.blocked.requests.len(), 3, "they wait for room");
     ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS + 1), WallMs(0));
-    assert_eq!(ordering.held.asks.len(), 0);
+    assert_eq!(ordering.blocked.requests.len(), 0);
     let mut replied: Vec<i32> = Vec::new();
-    let answers = take_turn(&mut ordering).answers;
-    replied.extend(answers.iter().filter_map(|answer| match answer {
+    let replies = take_turn(&mut ordering).replies;
+    replied.extend(replies.iter().filter_map(|answer| match answer {
         OrderingReply::Replied(_, results) => results.iter().next()?.to.map(|(_, xid)| xid),
         _ => None,
     }));
@@ -172,20 +172,20 @@ fn a_large_write_waits_on_a_full_disk_while_small_ones_continue() {
     let other = OrderingRequest::OpenSession { cnxn: OTHER_CNXN, timeout_ms: 30_000, session: None };
     ordering.order(Instant(0), WallMs(0), vec![write(session, 1, create("/a", FILLER_BYTES)), other].drain(..));
     take_turn(&mut ordering);
-    assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
+    assert!(ordering.blocked.requests.len() == 1 && !ordering.is_stalled());
     assert_eq!(ordering.safe_state().unwrap().0.sessions().len(), 2);
     assert!(ordering.take_released().is_none());
     ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS + 1), WallMs(0));
-    assert_eq!(ordering.held.asks.len(), 0, "it gets an error");
+    assert_eq!(ordering.blocked.requests.len(), 0, "it gets an error");
     // A segment on the way counts as room.
     ordering.out_of_segments = false;
     ordering.order(Instant(0), WallMs(0), vec![write(session, 3, create("/a", FILLER_BYTES))].drain(..));
-    assert!(take_turn(&mut ordering).answers.is_empty() && ordering.held.asks.len() == 1);
+    assert!(take_turn(&mut ordering).replies.is_empty() && ordering.blocked.requests.len() == 1);
     ordering.log.add_spare(SpareSegment { sequence: 2, bytes: SEGMENT_BYTES, salt: 7 });
     let released = ordering.take_released().expect("there is room");
     ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
     take_turn(&mut ordering);
-    assert!(ordering.held.asks.is_empty() && ordering.safe_state().unwrap().0.tree().get("/a").is_some());
+    assert!(ordering.blocked.requests.is_empty() && ordering.safe_state().unwrap().0.tree().get("/a").is_some());
 }
 
 /// The disk may be full, although the server has all its segments.
@@ -224,7 +224,7 @@ fn of_writes_that_come_together_only_those_wait_that_lack_room() {
     take_turn(&mut ordering);
     let tree = ordering.safe_state().unwrap().0.tree();
     assert_eq!(["/a", "/b", "/c"].map(|path| tree.get(path).is_some()), [true, false, false]);
-    assert!(ordering.held.asks.len() == 2 && !ordering.is_stalled());
+    assert!(ordering.blocked.requests.len() == 2 && !ordering.is_stalled());
 }
 
 /// The disk can be full before the server knows it, and a burst can be larger than the prepared segments.
@@ -239,14 +239,14 @@ fn a_burst_of_writes_leaves_room_for_deletes() {
             ordering.log.add_spare(SpareSegment { sequence: 2 + spare, bytes: SEGMENT_BYTES, salt: 7 });
         }
         let burst = (0..200).map(|number| create(&format!("/{number}"), bytes)).collect();
-        let mut asks = Some(VecDeque::from([writes(CNXN, session, 1, burst)]));
-        while let Some(released) = asks {
+        let mut requests = Some(VecDeque::from([writes(CNXN, session, 1, burst)]));
+        while let Some(released) = requests {
             ordering.order(Instant(0), WallMs(0), Vec::from(released).drain(..));
             take_turn(&mut ordering);
-            asks = ordering.take_released();
+            requests = ordering.take_released();
         }
         let case = format!("{spares} spares, known: {is_known}, {bytes} bytes");
-        assert!(!ordering.is_stalled() && !ordering.held.asks.is_empty(), "{case}");
+        assert!(!ordering.is_stalled() && !ordering.blocked.requests.is_empty(), "{case}");
         assert_eq!(ordering.log.spares(), 0, "{case}");
         let unlock = writes(OTHER_CNXN, other, 1, vec![delete("/lock")]);
         ordering.order(Instant(0), WallMs(0), vec![unlock].drain(..));
@@ -260,12 +260,12 @@ fn a_delete_does_not_wait_behind_a_write_of_another_connection() {
     let (mut ordering, session) = on_a_full_disk_after(create("/lock", 0));
     let other = open_session(&mut ordering, OTHER_CNXN);
     // As after a turn in which neither had room.
-    ordering.held.push(Instant(0), write(session, 1, create("/a", 2 * FILLER_BYTES)));
-    ordering.held.push(Instant(0), writes(OTHER_CNXN, other, 1, vec![delete("/lock")]));
+    ordering.blocked.push(Instant(0), write(session, 1, create("/a", 2 * FILLER_BYTES)));
+    ordering.blocked.push(Instant(0), writes(OTHER_CNXN, other, 1, vec![delete("/lock")]));
     assert!(ordering.take_released().is_none());
     ordering.tick(Instant(1), WallMs(0));
     take_turn(&mut ordering);
-    assert!(ordering.held.asks.len() == 1 && !has(&ordering, "/lock"));
+    assert!(ordering.blocked.requests.len() == 1 && !has(&ordering, "/lock"));
 }
 
 /// Otherwise its end would wait for a segment, and nothing else could be logged.
@@ -276,5 +276,5 @@ fn a_session_whose_end_does_not_fit_waits_on_a_full_disk() {
     let (mut ordering, session) = on_a_full_disk_after(filler);
     ordering.order(Instant(0), WallMs(0), vec![write(session, 1, close())].drain(..));
     take_turn(&mut ordering);
-    assert!(ordering.held.asks.len() == 1 && !ordering.is_stalled());
+    assert!(ordering.blocked.requests.len() == 1 && !ordering.is_stalled());
 }

@@ -46,7 +46,7 @@ pub(super) struct Poll<'a> {
     pub present: BTreeMap<ServerId, Present>,
     /// An intact server needs the votes of those in doubt. It may know more: who has served, or a pending
     /// configuration.
-    pub is_asked: bool,
+    pub is_vote_requested: bool,
     /// Two of the present servers conflict, and this one cannot tell which is right.
     pub has_conflict: bool,
     /// If this server's data is set aside: the last transaction that it knows of there.
@@ -121,7 +121,7 @@ impl Poll<'_> {
 
     fn lacks_quorum(&self) -> bool {
         let intact = self.present.iter().filter(|(_, it)| it.is_intact).map(|(id, _)| *id);
-        self.is_asked || !self.view.contains_quorum(&intact.collect())
+        self.is_vote_requested || !self.view.contains_quorum(&intact.collect())
     }
 
     fn are_all_present(&self) -> bool {

@@ -115,7 +115,6 @@ impl Evidence {
         if planted::is(Bug::OwnerIgnored) {
             other_owner = None;
         }
-
         match &self.foreign_file {
             Some(file) if identity.has_id() => {
                 *identity = Identity { owner: identity.owner, ..Identity::unknown(identity.trust) };

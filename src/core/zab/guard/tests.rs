@@ -389,10 +389,10 @@ fn an_ensemble_without_a_transaction_yields_to_data() {
 #[test]
 fn a_holder_of_writes_that_the_lineage_skips_stays_out() {
     let lineage = [EpochStart { epoch: Epoch(2), after: at(1, 5).zxid, leader: 9 }].into_iter().collect();
-    let went_on = Identity { lineage, ..member_of(7) };
+    let rolled_over = Identity { lineage, ..member_of(7) };
     for (counter, leader) in [(5, Some(2)), (6, None)] {
         let mut site = Site::of(3);
-        site.start(2, went_on.clone(), at(2, 1));
+        site.start(2, rolled_over.clone(), at(2, 1));
         assert_eq!(site.start(3, member_of(7), at(1, counter)), leader);
         assert_eq!(site.problems(2).starts_with("Server 3 stays out"), leader.is_none());
     }

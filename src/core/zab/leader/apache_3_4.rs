@@ -33,15 +33,15 @@ impl Leader {
 
     /// The plan for this learner instead of `plan`. Newer transactions from before it was known come as a snapshot.
     /// `None` while a snapshot would not contain them all.
-    pub(super) fn readable_plan(&self, sid: ServerId, plan: SyncPlan, past: SyncSources<'_>) -> Option<SyncPlan> {
+    pub(super) fn readable_plan(&self, sid: ServerId, plan: SyncPlan, sources: SyncSources<'_>) -> Option<SyncPlan> {
         if !self.apache.of_3_4.contains(&sid) {
             return Some(plan);
         }
-        if past.history.after(past.visible).into_iter().flatten().chain(&self.outstanding).any(is_newer) {
+        if sources.history.after(sources.visible).into_iter().flatten().chain(&self.outstanding).any(is_newer) {
             return None;
         }
         Some(match plan {
-            SyncPlan::Diff { from } | SyncPlan::Trunc { from, .. } if !past.history.from(from).any(is_newer) => plan,
+            SyncPlan::Diff { from } | SyncPlan::Trunc { from, .. } if !sources.history.from(from).any(is_newer) => plan,
             _ => SyncPlan::Snap,
         })
     }

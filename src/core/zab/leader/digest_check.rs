@@ -13,16 +13,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Leader, LeaderOutput, Phase, Stage};
+use super::{HandlerStage, Leader, LeaderOutput, Phase};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::TreeDigest;
 use crate::types::{Instant, ServerId};
 use crate::zab::effect::LearnerLinkId;
 
-/// How long a new leader waits for more answers if some followers have another tree.
+/// How long a new leader waits for more replies if some followers have another tree.
 const DIGEST_TIMEOUT_MS: u64 = 1000;
 
-/// What learners have told about their trees.
+/// The digests that learners have reported.
 #[derive(Default, Debug)]
 pub(super) struct LearnerDigests {
     /// Servers with the same tree as this one.
@@ -44,13 +44,13 @@ impl Leader {
     }
 
     /// Whether the learner may have the same tree as this server.
-    pub(super) fn compares_trees(&mut self, now: Instant, link: LearnerLinkId, told: Option<TreeDigest>) -> bool {
+    pub(super) fn compare_trees(&mut self, now: Instant, link: LearnerLinkId, reported: Option<TreeDigest>) -> bool {
         let learner = self.learner(link);
         let sid = learner.sid;
         let observer = learner.observer;
-        let Some((told, mine)) = told.zip(learner.tree) else { return true };
-        if !told.contradicts(&mine) {
-            if told == mine {
+        let Some((reported, mine)) = reported.zip(learner.tree) else { return true };
+        if !reported.contradicts(&mine) {
+            if reported == mine {
                 self.trees.same.insert(sid);
                 self.trees.doubtful.remove(&sid);
             }
@@ -58,8 +58,8 @@ impl Leader {
         }
         tracing::error!(
             "Server {sid} has another tree than this one after {}: {:x}, here {:x}",
-            told.zxid,
-            told.digest,
+            reported.zxid,
+            reported.digest,
             mine.digest
         );
         self.trees.doubtful.insert(sid);
@@ -70,7 +70,7 @@ impl Leader {
         if !may_object {
             return true;
         }
-        self.trees.other.entry(told.digest).or_default().insert(sid);
+        self.trees.other.entry(reported.digest).or_default().insert(sid);
         self.trees.until.get_or_insert(now.after_ms(DIGEST_TIMEOUT_MS));
         false
     }
@@ -89,7 +89,7 @@ impl Leader {
     }
 
     /// The digest that a learner must have, if a quorum has it.
-    pub(super) fn right_tree(&mut self, link: LearnerLinkId) -> Option<TreeDigest> {
+    pub(super) fn confirmed_digest(&mut self, link: LearnerLinkId) -> Option<TreeDigest> {
         if self.has_confirmed_tree() { self.learner(link).tree } else { None }
     }
 
@@ -99,7 +99,8 @@ impl Leader {
             return;
         }
         let doubtful = std::mem::take(&mut self.trees.doubtful);
-        let serving = self.learners.iter().filter(|(_, it)| it.stage == Stage::Serving && doubtful.contains(&it.sid));
+        let serving =
+            self.learners.iter().filter(|(_, it)| it.stage == HandlerStage::Serving && doubtful.contains(&it.sid));
         for link in serving.map(|(link, _)| *link).collect::<Vec<_>>() {
             self.refuse(link, "a quorum has another tree".to_owned(), out);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Phase, Stage, SyncSources, send};
+use super::{HandlerStage, Leader, LeaderOutput, Phase, SyncSources, send};
 use crate::jute::Write as _;
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{self, LearnerInfo, Packet, PacketKind, PeerKind};
@@ -104,7 +104,7 @@ impl Leader {
         let learner = self.learner(link);
         learner.sid = sid;
         learner.observer = observer;
-        learner.stage = Stage::WaitsForEpoch;
+        learner.stage = HandlerStage::WaitsForEpoch;
         learner.kind = info.kind;
         learner.knows_keeper = info.knows_keeper;
         learner.knows_batches = info.knows_batches;
@@ -136,7 +136,7 @@ impl Leader {
     /// A member has accepted a later epoch than that of this established leader.
     fn on_later_epoch(&mut self, link: LearnerLinkId, sid: ServerId, accepted: Epoch, out: &mut LeaderOutput) {
         let Some(current) = self.diverged.epochs_of_data.get(&sid).filter(|current| **current > self.epoch) else {
-            self.make_room_for_epoch(accepted, sid, out);
+            self.accept_later_epoch(accepted, sid, out);
             return;
         };
         tracing::error!(
@@ -156,7 +156,7 @@ impl Leader {
     ///
     /// A server whose *data* is of a later epoch is another case. Before data gets an epoch, a quorum accepts it, so an
     /// established leader of this ensemble would have a later one.
-    fn make_room_for_epoch(&mut self, accepted: Epoch, sid: ServerId, out: &mut LeaderOutput) {
+    fn accept_later_epoch(&mut self, accepted: Epoch, sid: ServerId, out: &mut LeaderOutput) {
         self.epochs.accepted = accepted;
         out.effects.push(Effect::SaveEpochs(self.epochs));
         let epoch = self.epoch;
@@ -175,7 +175,7 @@ impl Leader {
     }
 
     pub(super) fn announce_epoch_to_waiting(&mut self, out: &mut LeaderOutput) {
-        let waiting: Vec<LearnerLinkId> = self.at_stage(|stage| stage == Stage::WaitsForEpoch).collect();
+        let waiting: Vec<LearnerLinkId> = self.at_stage(|stage| stage == HandlerStage::WaitsForEpoch).collect();
         for link in waiting {
             self.announce_epoch(link, out);
         }
@@ -185,7 +185,7 @@ impl Leader {
         let mut version = Vec::with_capacity(4);
         version.put_int(quorum::PROTOCOL_VERSION);
         send(link, &Packet::with(PacketKind::LeaderInfo, self.epoch.zxid(), version), out);
-        self.learner(link).stage = Stage::Asked;
+        self.learner(link).stage = HandlerStage::Asked;
     }
 
     pub(super) fn on_ack_epoch(
@@ -193,7 +193,7 @@ impl Leader {
         now: Instant,
         link: LearnerLinkId,
         packet: &Packet,
-        past: SyncSources<'_>,
+        sources: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) -> Result<(), Reason> {
         let data = packet.data.as_deref().and_then(|data| data.first_chunk::<4>());
@@ -216,20 +216,20 @@ impl Leader {
         let sid = learner.sid;
         let observer = learner.observer;
         self.check_history(sid, last)?;
-        self.learner(link).stage = Stage::WaitsForHistory { last };
+        self.learner(link).stage = HandlerStage::WaitsForHistory { last };
         let counts = self.counts(sid, observer);
         match &mut self.phase {
             Phase::EpochAcks { acked } => {
                 if acks && counts {
                     acked.insert(sid);
                 }
-                self.end_epoch_acks_with_quorum(now, past, out);
+                self.end_epoch_acks_with_quorum(now, sources, out);
                 self.give_up_if_quorum_is_impossible(out);
             }
             Phase::Discovery { .. } | Phase::SavingNext => {
                 unreachable!("the epoch is not announced yet")
             }
-            _ => self.synchronize(now, link, past, out),
+            _ => self.synchronize(now, link, sources, out),
         }
         Ok(())
     }
@@ -238,14 +238,19 @@ impl Leader {
     /// moment. If no quorum is left without such learners, only a later epoch helps.
     fn give_up_if_quorum_is_impossible(&self, out: &mut LeaderOutput) {
         let Phase::EpochAcks { acked } = &self.phase else { return };
-        let answered = self.learners.values().filter(|it| matches!(it.stage, Stage::WaitsForHistory { .. }));
-        let abstaining: BTreeSet<ServerId> = answered.map(|it| it.sid).filter(|sid| !acked.contains(sid)).collect();
+        let replied = self.learners.values().filter(|it| matches!(it.stage, HandlerStage::WaitsForHistory { .. }));
+        let abstaining: BTreeSet<ServerId> = replied.map(|it| it.sid).filter(|sid| !acked.contains(sid)).collect();
         if !self.view.contains_quorum(&(&self.view.voters() - &abstaining)) {
             out.failed = Some(format!("too many servers abstain from acknowledging epoch {}", self.epoch));
         }
     }
 
-    pub(super) fn end_epoch_acks_with_quorum(&mut self, now: Instant, past: SyncSources<'_>, out: &mut LeaderOutput) {
+    pub(super) fn end_epoch_acks_with_quorum(
+        &mut self,
+        now: Instant,
+        sources: SyncSources<'_>,
+        out: &mut LeaderOutput,
+    ) {
         let Phase::EpochAcks { acked } = &self.phase else { return };
         // This needs a quorum of the pending configuration too. That quorum may have committed transactions with an
         // earlier leader which had the pending configuration in force, and must not follow that leader any more.
@@ -256,9 +261,9 @@ impl Leader {
             self.epochs.current = self.epoch;
             out.effects.push(Effect::SaveEpochs(self.epochs));
             let waiting: Vec<LearnerLinkId> =
-                self.at_stage(|stage| matches!(stage, Stage::WaitsForHistory { .. })).collect();
+                self.at_stage(|stage| matches!(stage, HandlerStage::WaitsForHistory { .. })).collect();
             for link in waiting {
-                self.synchronize(now, link, past, out);
+                self.synchronize(now, link, sources, out);
             }
         }
     }

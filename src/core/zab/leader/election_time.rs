@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Learner, Stage};
+use super::{HandlerStage, Leader, LeaderOutput, LearnerHandler};
 use crate::types::{Instant, ServerId};
 use crate::zab::effect::Effect;
 
@@ -15,7 +15,7 @@ const PRECISION_MS: u64 = 200;
 impl Leader {
     /// Reports the estimate if it has changed. It is 0 if the followers are no quorum.
     pub(super) fn estimate_election(&mut self, now: Instant, out: &mut LeaderOutput) {
-        let followers = self.learners.values().filter(|it| !it.observer && it.stage == Stage::Serving);
+        let followers = self.learners.values().filter(|it| !it.observer && it.stage == HandlerStage::Serving);
         let mut times: Vec<(u64, ServerId)> = followers.map(|it| (it.step_ms(now), it.sid)).collect();
         times.sort_unstable();
         let mut fastest = BTreeSet::new();
@@ -30,7 +30,7 @@ impl Leader {
     }
 }
 
-impl Learner {
+impl LearnerHandler {
     /// How long it takes to acknowledge a proposal. A single slow acknowledgement counts only until it arrives.
     fn step_ms(&self, now: Instant) -> u64 {
         let [last, before] = self.ack_ms;

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Learner, Phase, Stage, send};
+use super::{HandlerStage, Leader, LeaderOutput, LearnerHandler, Phase, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::types::{Instant, ServerId};
@@ -30,23 +30,23 @@ impl Leader {
     }
 
     /// Whether a learner that can change epochs has got LEADERINFO, and has not answered with its history yet.
-    pub fn is_asking(&self) -> bool {
-        self.learners.values().any(|learner| learner.stage == Stage::Asked && !learner.kind.is_apache())
+    pub fn awaits_ack_epoch(&self) -> bool {
+        self.learners.values().any(|learner| learner.stage == HandlerStage::Asked && !learner.kind.is_apache())
     }
 
     /// Whether all serving learners can follow this leader into another epoch. Apache's servers cannot.
-    pub fn may_go_on(&self) -> bool {
-        self.learners.values().all(|learner| learner.stage != Stage::Serving || !learner.kind.is_apache())
+    pub fn can_roll_over(&self) -> bool {
+        self.learners.values().all(|learner| learner.stage != HandlerStage::Serving || !learner.kind.is_apache())
     }
 
     /// Leaves an epoch whose transactions are all committed and in the local log, for the next one. No serving learner
     /// has accepted an epoch beyond the current one.
-    pub fn go_on(&mut self, now: Instant, out: &mut LeaderOutput) {
+    pub fn roll_over(&mut self, now: Instant, out: &mut LeaderOutput) {
         assert!(self.phase == Phase::Broadcast && self.outstanding.is_empty(), "{:?}", self.phase);
-        let cannot = |learner: &Learner| match learner.stage {
-            // Its answer is for the old epoch.
-            Stage::Asked | Stage::WaitsForHistory { .. } => true,
-            Stage::Syncing => learner.kind.is_apache(),
+        let cannot = |learner: &LearnerHandler| match learner.stage {
+            // Its reply is for the old epoch.
+            HandlerStage::Asked | HandlerStage::WaitsForHistory { .. } => true,
+            HandlerStage::Syncing => learner.kind.is_apache(),
             _ => false,
         };
         let left: Vec<LearnerLinkId> =
@@ -68,7 +68,7 @@ impl Leader {
         let new_leader = Packet::bare(PacketKind::NewLeader, self.epoch.zxid());
         for (link, learner) in &mut self.learners {
             if learner.is_forwarded_to() {
-                learner.given = self.committed;
+                learner.synced_to = self.committed;
                 send(*link, &new_leader, out);
             }
         }

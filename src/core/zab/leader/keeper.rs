@@ -9,7 +9,7 @@ impl Leader {
     /// Which servers know the requests of ClickHouse's Keeper.
     pub fn keeper_support(&self) -> KeeperSupport {
         let connected_know =
-            self.learners.values().all(|learner| learner.stage == Stage::Connected || learner.knows_keeper);
+            self.learners.values().all(|learner| learner.stage == HandlerStage::Connected || learner.knows_keeper);
         let members_know = self.apache.without_keeper.iter().all(|sid| self.view.current().member(*sid).is_none());
         if connected_know && members_know { KeeperSupport::Everywhere } else { KeeperSupport::Leader }
     }

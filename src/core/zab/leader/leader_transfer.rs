@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Learner, Stage, send};
+use super::{HandlerStage, Leader, LeaderOutput, LearnerHandler, send};
 use crate::proto::quorum::{LeaderTransfer, Packet, PacketKind};
 use crate::types::ServerId;
 
 impl Leader {
     /// Whether enough followers understand HANDOVER for one to succeed.
     pub fn may_transfer_leadership(&self) -> bool {
-        self.view.contains_quorum(&self.heirs().map(|learner| learner.sid).collect())
+        self.view.contains_quorum(&self.transfer_candidates().map(|learner| learner.sid).collect())
     }
 
     /// The next leader, if this server stops now: a follower that has everything. There is none while a proposal is
@@ -24,15 +24,15 @@ impl Leader {
         }
         let has_all = |sid: &ServerId| self.acked.get(sid).is_some_and(|acked| *acked >= self.last_proposed);
         let is_electable = |sid: &ServerId| self.view.current().weight(*sid) > 0;
-        let supporters: BTreeSet<ServerId> = self.heirs().map(|learner| learner.sid).collect();
+        let supporters: BTreeSet<ServerId> = self.transfer_candidates().map(|learner| learner.sid).collect();
         // The one that an election would choose.
         let successor = supporters.iter().copied().filter(|sid| has_all(sid) && is_electable(sid)).max()?;
         Some(LeaderTransfer { successor, supporters })
     }
 
-    /// A hand-over to this server itself, for which the others wait instead of voting.
+    /// A leader transfer to this server itself, for which the others wait instead of voting.
     pub fn own_succession(&self) -> LeaderTransfer {
-        let supporters = self.heirs().map(|learner| learner.sid).chain([self.settings.id]).collect();
+        let supporters = self.transfer_candidates().map(|learner| learner.sid).chain([self.settings.id]).collect();
         LeaderTransfer { successor: self.settings.id, supporters }
     }
 
@@ -40,7 +40,7 @@ impl Leader {
     /// need not search.
     pub fn transfer_leadership(&self, transfer: &LeaderTransfer, out: &mut LeaderOutput) {
         let packet = Packet::with(PacketKind::HandOver, self.committed, transfer.encode());
-        let serving = self.learners.iter().filter(|(_, learner)| learner.stage == Stage::Serving);
+        let serving = self.learners.iter().filter(|(_, learner)| learner.stage == HandlerStage::Serving);
         for (link, _) in serving.filter(|(_, learner)| !learner.kind.is_apache()) {
             send(*link, &packet, out);
         }
@@ -48,23 +48,25 @@ impl Leader {
 
     /// Whether any serving learner is an Apache server.
     pub fn serves_apache(&self) -> bool {
-        self.apaches_learners().next().is_some()
+        self.apache_learners().next().is_some()
     }
 
     /// Whether all Apache followers have every proposal in their logs.
     pub fn apache_has_all(&self) -> bool {
-        self.apaches_learners().all(|learner| learner.unacked.is_none())
+        self.apache_learners().all(|learner| learner.unacked.is_none())
     }
 
-    fn apaches_learners(&self) -> impl Iterator<Item = &Learner> {
-        self.learners.values().filter(|learner| learner.stage == Stage::Serving && learner.kind.is_apache())
+    fn apache_learners(&self) -> impl Iterator<Item = &LearnerHandler> {
+        self.learners.values().filter(|learner| learner.stage == HandlerStage::Serving && learner.kind.is_apache())
     }
 
     /// Participants that understand HANDOVER.
-    fn heirs(&self) -> impl Iterator<Item = &Learner> {
-        let is_heir = |learner: &&Learner| {
-            learner.stage == Stage::Serving && !learner.kind.is_apache() && self.view.current().is_voter(learner.sid)
+    fn transfer_candidates(&self) -> impl Iterator<Item = &LearnerHandler> {
+        let is_candidate = |learner: &&LearnerHandler| {
+            learner.stage == HandlerStage::Serving
+                && !learner.kind.is_apache()
+                && self.view.current().is_voter(learner.sid)
         };
-        self.learners.values().filter(is_heir)
+        self.learners.values().filter(is_candidate)
     }
 }

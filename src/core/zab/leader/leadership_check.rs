@@ -16,148 +16,148 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::{Leader, LeaderOutput, Learner, Stage, send};
+use super::{HandlerStage, Leader, LeaderOutput, LearnerHandler, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{Packet, PacketKind};
 use crate::request::messages::OrderingReply;
 use crate::types::{ServerId, SessionId, Zxid};
 use crate::zab::effect::LearnerLinkId;
 
-/// Most open questions. Only leases open more than one: between distant servers, they cannot afford another round trip.
+/// Most open checks. Only leases open more than one: between distant servers, they cannot afford another round trip.
 const OPEN_MAX: u64 = 32;
 
-/// Questions have numbers: `answered <= asked <= needed`. An answer also counts for all earlier questions.
+/// Checks have numbers: `confirmed <= started <= needed`. A confirmation also counts for all earlier checks.
 #[derive(Default, Debug)]
 pub(super) struct LeadershipChecks {
-    /// The last question that was asked.
-    asked: u64,
-    /// The last question whose answer somebody needs.
+    /// The last check that was started.
+    started: u64,
+    /// The last check that somebody waits for.
     needed: u64,
-    /// The last question that a quorum has answered.
-    answered: u64,
+    /// The last check that a quorum has confirmed.
+    confirmed: u64,
 }
 
-/// What an answer to a request waits for.
+/// What the reply to a request waits for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplyBarrier {
     /// The commit of this transaction.
     pub(super) behind: Zxid,
-    /// The answer to this question, or the commit of a later transaction. 0 if it needs neither.
-    question: u64,
+    /// The confirmation of this check, or the commit of a later transaction. 0 if it needs neither.
+    check: u64,
 }
 
 /// How many PINGs a learner has got and answered.
 #[derive(Default, Debug)]
 pub(super) struct Pings {
     sent: u64,
-    answered: u64,
-    /// The unanswered PINGs that ask a question, each with that question. Beyond [`OPEN_MAX`], the last is replaced.
-    asks: VecDeque<(u64, u64)>,
-    /// The last question that the learner has answered.
+    replies: u64,
+    /// The unanswered PINGs that belong to a check, each with that check. Beyond [`OPEN_MAX`], the last is replaced.
+    checks: VecDeque<(u64, u64)>,
+    /// The last check that the learner has confirmed.
     confirmed: u64,
 }
 
 impl Leader {
-    /// The conditions for the answer to a request that has arrived after the transaction `behind`.
-    pub(super) fn due(&mut self, behind: Zxid, answer: &OrderingReply) -> ReplyBarrier {
-        let mut needs_check = match answer {
+    /// The conditions for the reply to a request that has arrived after the transaction `behind`.
+    pub(super) fn reply_barrier(&mut self, behind: Zxid, reply: &OrderingReply) -> ReplyBarrier {
+        let mut needs_check = match reply {
             OrderingReply::Synced(_) => true,
             OrderingReply::Attached { session, .. } => session.is_none(),
             OrderingReply::Revalidated { session, valid, .. } => !valid && *session != SessionId::NONE,
             _ => false,
         };
-        if planted::is(Bug::SyncWithoutQuorum) && matches!(answer, OrderingReply::Synced(_)) {
+        if planted::is(Bug::SyncWithoutQuorum) && matches!(reply, OrderingReply::Synced(_)) {
             needs_check = false;
         }
-        ReplyBarrier { behind, question: if needs_check { self.need_answer() } else { 0 } }
+        ReplyBarrier { behind, check: if needs_check { self.require_check() } else { 0 } }
     }
 
-    /// The number of the next question, which [`Leader::ask`] asks.
-    pub fn need_answer(&mut self) -> u64 {
-        self.questions.needed = self.questions.asked + 1;
-        self.questions.needed
+    /// The number of the next check, which [`Leader::start_check`] starts.
+    pub fn require_check(&mut self) -> u64 {
+        self.checks.needed = self.checks.started + 1;
+        self.checks.needed
     }
 
-    /// Asks the next question, if somebody needs it and it need not wait for an open one.
-    pub fn ask(&mut self, out: &mut LeaderOutput) {
-        let LeadershipChecks { asked, needed, answered } = self.questions;
-        let open_max = || if self.leases.questions().any(|it| it == needed) { OPEN_MAX } else { 1 };
-        if needed == asked || asked - answered >= open_max() {
+    /// Starts the next check, if somebody needs it and it need not wait for an open one.
+    pub fn start_check(&mut self, out: &mut LeaderOutput) {
+        let LeadershipChecks { started, needed, confirmed } = self.checks;
+        let open_max = || if self.leases.checks().any(|it| it == needed) { OPEN_MAX } else { 1 };
+        if needed == started || started - confirmed >= open_max() {
             return;
         }
-        self.questions.asked += 1;
-        let serving: Vec<LearnerLinkId> = self.at_stage(|stage| stage == Stage::Serving).collect();
+        self.checks.started += 1;
+        let serving: Vec<LearnerLinkId> = self.at_stage(|stage| stage == HandlerStage::Serving).collect();
         for link in serving {
-            self.ask_learner(link, out);
+            self.send_check(link, out);
         }
-        self.count_answers(self.questions.asked, out);
+        self.confirm_if_quorum(self.checks.started, out);
     }
 
-    /// Asks a learner the last question, if it is open.
-    pub(super) fn ask_learner(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
-        let LeadershipChecks { asked, answered, .. } = self.questions;
-        let Learner { observer, pings, .. } = self.learner(link);
-        if answered < asked && !*observer {
-            pings.asks.truncate(OPEN_MAX as usize - 1);
-            pings.asks.push_back((pings.sent + 1, asked));
+    /// Sends a learner the PING of the last check, if that is open.
+    pub(super) fn send_check(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
+        let LeadershipChecks { started, confirmed, .. } = self.checks;
+        let LearnerHandler { observer, pings, .. } = self.learner(link);
+        if confirmed < started && !*observer {
+            pings.checks.truncate(OPEN_MAX as usize - 1);
+            pings.checks.push_back((pings.sent + 1, started));
             self.ping(link, out);
         }
     }
 
     pub(super) fn ping(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
-        let ping = Packet { data: self.news_for(link), ..Packet::bare(PacketKind::Ping, self.last_proposed) };
+        let ping = Packet { data: self.features_for(link), ..Packet::bare(PacketKind::Ping, self.last_proposed) };
         let learner = self.learner(link);
-        if !learner.kind.is_apache() || learner.stage == Stage::Serving {
+        if !learner.kind.is_apache() || learner.stage == HandlerStage::Serving {
             learner.pings.sent += 1;
         }
         send(link, &ping, out);
     }
 
-    pub(super) fn ping_answered(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
+    pub(super) fn on_ping_reply(&mut self, link: LearnerLinkId, out: &mut LeaderOutput) {
         let pings = &mut self.learner(link).pings;
-        pings.answered += 1;
-        if let Some((_, question)) = pings.asks.pop_front_if(|(ping, _)| *ping <= pings.answered) {
-            pings.confirmed = question;
-            self.count_answers(question, out);
+        pings.replies += 1;
+        if let Some((_, check)) = pings.checks.pop_front_if(|(ping, _)| *ping <= pings.replies) {
+            pings.confirmed = check;
+            self.confirm_if_quorum(check, out);
         }
     }
 
-    fn count_answers(&mut self, question: u64, out: &mut LeaderOutput) {
-        if self.questions.answered < question && self.view.contains_quorum(&self.answered_by(question)) {
-            self.questions.answered = question;
-            self.release_answers(self.committed, out);
-            self.grant_leases(question, out);
-            self.ask(out);
+    fn confirm_if_quorum(&mut self, check: u64, out: &mut LeaderOutput) {
+        if self.checks.confirmed < check && self.view.contains_quorum(&self.confirmed_by(check)) {
+            self.checks.confirmed = check;
+            self.release_replies(self.committed, out);
+            self.grant_leases(check, out);
+            self.start_check(out);
         }
     }
 
     pub(super) fn assert_checks_are_in_order(&self) {
-        let LeadershipChecks { asked, needed, answered } = self.questions;
-        assert!((answered..=answered + OPEN_MAX).contains(&asked), "too many open checks: {:?}", self.questions);
-        assert!(asked <= needed, "{:?}", self.questions);
-        assert!(self.leases.questions().all(|it| answered < it && it <= needed), "{:?}", self.leases);
+        let LeadershipChecks { started, needed, confirmed } = self.checks;
+        assert!((confirmed..=confirmed + OPEN_MAX).contains(&started), "too many open checks: {:?}", self.checks);
+        assert!(started <= needed, "{:?}", self.checks);
+        assert!(self.leases.checks().all(|it| confirmed < it && it <= needed), "{:?}", self.leases);
     }
 
-    /// The servers that have answered this question or a later one, this one included.
-    pub fn answered_by(&self, question: u64) -> BTreeSet<ServerId> {
-        let me = (self.questions.asked >= question).then_some(self.settings.id);
-        self.learners.values().filter(|it| it.pings.confirmed >= question).map(|it| it.sid).chain(me).collect()
+    /// The servers that have confirmed this check or a later one, this one included.
+    pub fn confirmed_by(&self, check: u64) -> BTreeSet<ServerId> {
+        let me = (self.checks.started >= check).then_some(self.settings.id);
+        self.learners.values().filter(|it| it.pings.confirmed >= check).map(|it| it.sid).chain(me).collect()
     }
 
-    /// Sends all answers that are due. A quorum has the transactions up to `agreed`, which may be committed next.
-    pub fn release_answers(&mut self, agreed: Zxid, out: &mut LeaderOutput) {
+    /// Sends all replies that are due. A quorum has the transactions up to `agreed`, which may be committed next.
+    pub fn release_replies(&mut self, agreed: Zxid, out: &mut LeaderOutput) {
         for (link, learner) in &mut self.learners {
-            while let Some((due, _)) = learner.answers.front()
-                && due.is_met(self.committed, agreed, self.questions.answered)
+            while let Some((barrier, _)) = learner.replies.front()
+                && barrier.is_met(self.committed, agreed, self.checks.confirmed)
             {
-                let (_, packet) = learner.answers.pop_front().expect("looked at just now");
+                let (_, packet) = learner.replies.pop_front().expect("looked at just now");
                 send(*link, &packet, out);
             }
         }
-        while let Some((due, _)) = self.own_answers.front()
-            && due.is_met(self.committed, agreed, self.questions.answered)
+        while let Some((barrier, _)) = self.own_replies.front()
+            && barrier.is_met(self.committed, agreed, self.checks.confirmed)
         {
-            out.answers.extend(self.own_answers.pop_front().map(|(_, answer)| answer));
+            out.replies.extend(self.own_replies.pop_front().map(|(_, reply)| reply));
         }
     }
 }
@@ -165,12 +165,12 @@ impl Leader {
 impl Pings {
     /// Whether several PINGs have no reply. There is at least one every half tick.
     pub(super) fn is_lagging(&self) -> bool {
-        self.sent > self.answered + 1
+        self.sent > self.replies + 1
     }
 }
 
 impl ReplyBarrier {
-    fn is_met(self, committed: Zxid, agreed: Zxid, answered: u64) -> bool {
-        self.behind <= committed && (self.question <= answered || self.behind < agreed)
+    fn is_met(self, committed: Zxid, agreed: Zxid, confirmed: u64) -> bool {
+        self.behind <= committed && (self.check <= confirmed || self.behind < agreed)
     }
 }

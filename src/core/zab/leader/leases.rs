@@ -11,7 +11,7 @@ use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::types::{Instant, SessionId};
 use crate::zab::effect::{Effect, LearnerLinkId};
 
-/// Requests by the question whose answer they wait for. Those are the open questions and the next one.
+/// Requests by the leadership check that they wait for. Those are the open checks and the next one.
 #[derive(Default, Debug)]
 pub(super) struct LeaseRequests(BTreeMap<u64, Requesters>);
 
@@ -24,7 +24,7 @@ struct Requesters {
 }
 
 impl LeaseRequests {
-    pub(super) fn questions(&self) -> impl Iterator<Item = u64> {
+    pub(super) fn checks(&self) -> impl Iterator<Item = u64> {
         self.0.keys().copied()
     }
 }
@@ -50,7 +50,7 @@ impl Leader {
             has_touches = false;
         }
         if has_touches {
-            out.asks.push(OrderingRequest::TouchedAtLearner(now.max(due), touches));
+            out.requests.push(OrderingRequest::TouchedAtLearner(now.max(due), touches));
         }
     }
 
@@ -72,16 +72,16 @@ impl Leader {
         *last = token;
     }
 
-    /// Grants the requests that waited for this question or an earlier one.
-    pub(super) fn grant_leases(&mut self, answered: u64, out: &mut LeaderOutput) {
-        while let Some(first) = self.leases.0.first_entry().filter(|first| *first.key() <= answered) {
+    /// Grants the requests that waited for this check or an earlier one.
+    pub(super) fn grant_leases(&mut self, confirmed: u64, out: &mut LeaderOutput) {
+        while let Some(first) = self.leases.0.first_entry().filter(|first| *first.key() <= confirmed) {
             let Requesters { shards, learners } = first.remove();
             let grant = |(shard, at)| LeaseGrant {
                 request: LeaseRequest { shard, at },
                 grantor: Grantor::Quorum,
                 is_lagging: false,
             };
-            out.answers.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));
+            out.replies.extend(shards.into_iter().map(grant).map(OrderingReply::Lease));
             for (link, (count, last)) in learners {
                 self.send_grants(link, count, last, out);
             }
@@ -102,7 +102,7 @@ impl Leader {
     }
 
     fn next_requesters(&mut self) -> &mut Requesters {
-        let question = self.need_answer();
-        self.leases.0.entry(question).or_default()
+        let check = self.require_check();
+        self.leases.0.entry(check).or_default()
     }
 }

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Commits, Leader, LeaderOutput, Learner, Phase, Resigned};
+use super::{Commits, Leader, LeaderOutput, LearnerHandler, Phase, Resigned};
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
 use crate::proto::op::ReconfigRequest;
@@ -74,7 +74,7 @@ impl Leader {
 
     /// Commits the oldest outstanding transaction, which changes the configuration, and puts the new one in force.
     pub(super) fn commit_change(&mut self, zxid: Zxid, history: &mut History, out: &mut LeaderOutput) {
-        self.release_answers(zxid, out);
+        self.release_replies(zxid, out);
         let (oldest, payload) = self.outstanding.pop_front().expect("it was proposed");
         assert_eq!(oldest, zxid, "all earlier transactions are committed");
         let leader = self.next_leader(zxid);
@@ -136,8 +136,8 @@ impl Leader {
     }
 }
 
-impl Learner {
+impl LearnerHandler {
     fn gets_commit_of(&self, zxid: Zxid) -> bool {
-        self.is_forwarded_to() && self.given < zxid
+        self.is_forwarded_to() && self.synced_to < zxid
     }
 }

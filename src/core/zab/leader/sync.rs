@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Leader, LeaderOutput, Learner, Phase, ReconfigProgress, Stage, SyncSources, send};
+use super::{HandlerStage, Leader, LeaderOutput, LearnerHandler, Phase, ReconfigProgress, SyncSources, send};
 use crate::planted::{self, Bug};
 use crate::proto::quorum::{self, Packet, PacketKind, TreeDigest};
 use crate::types::{Instant, ServerId, Zxid};
@@ -20,25 +20,25 @@ impl Leader {
         &mut self,
         now: Instant,
         link: LearnerLinkId,
-        past: SyncSources<'_>,
+        sources: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) {
         let sid = self.learner(link).sid;
-        if self.learner(link).stage == (Stage::WaitsForHistory { last: Zxid::ZERO }) {
+        if self.learner(link).stage == (HandlerStage::WaitsForHistory { last: Zxid::ZERO }) {
             self.learner(link).awaits = self.may_have_committed(sid);
         }
-        self.send_history_if_safe(now, link, past, out);
+        self.send_history_if_safe(now, link, sources, out);
     }
 
     /// Continues with the learners that wait for a commit: see `synchronize`. Must be called with each tick.
-    pub fn synchronize_waiting(&mut self, now: Instant, past: SyncSources<'_>, out: &mut LeaderOutput) {
+    pub fn synchronize_waiting(&mut self, now: Instant, sources: SyncSources<'_>, out: &mut LeaderOutput) {
         if self.phase != Phase::Broadcast || self.has_resigned() || out.failed.is_some() {
             return;
         }
         let waiting: Vec<LearnerLinkId> =
-            self.at_stage(|stage| matches!(stage, Stage::WaitsForHistory { .. })).collect();
+            self.at_stage(|stage| matches!(stage, HandlerStage::WaitsForHistory { .. })).collect();
         for link in waiting {
-            self.send_history_if_safe(now, link, past, out);
+            self.send_history_if_safe(now, link, sources, out);
         }
     }
 
@@ -56,28 +56,28 @@ impl Leader {
         &mut self,
         now: Instant,
         link: LearnerLinkId,
-        past: SyncSources<'_>,
+        sources: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) {
         let learner = &self.learners[&link];
-        let is_replaced = learner.stage == Stage::WaitsForHistory { last: Zxid::ZERO };
+        let is_replaced = learner.stage == HandlerStage::WaitsForHistory { last: Zxid::ZERO };
         // After a restart, this server would use the new configuration, so the old quorum must not forget it.
         let is_saved_with_its_ack = self.change != ReconfigProgress::Proposed
             && self.holders(Zxid(self.view.last_seen().version())).any(|holder| holder == learner.sid);
         if !is_replaced || learner.awaits <= self.committed && !is_saved_with_its_ack {
-            self.send_history(now, link, past, out);
+            self.send_history(now, link, sources, out);
         }
     }
 
     /// Sends the transactions that the learner lacks. From here on, it gets all proposals.
-    fn send_history(&mut self, now: Instant, link: LearnerLinkId, past: SyncSources<'_>, out: &mut LeaderOutput) {
+    fn send_history(&mut self, now: Instant, link: LearnerLinkId, sources: SyncSources<'_>, out: &mut LeaderOutput) {
         let newest = self.committed;
         let deadline = now.after_ms(self.settings.init_ms());
         let learner = self.learner(link);
-        let Stage::WaitsForHistory { last } = learner.stage else { unreachable!("at {:?}", learner.stage) };
+        let HandlerStage::WaitsForHistory { last } = learner.stage else { unreachable!("at {:?}", learner.stage) };
         let sid = learner.sid;
         let observer = learner.observer;
-        learner.stage = Stage::Syncing;
+        learner.stage = HandlerStage::Syncing;
         learner.deadline = deadline;
         // A follower keeps every proposal of this epoch, also a pending reconfiguration. It may have replied to a
         // client without a COMMIT, or the leader may have saved the new configuration because of its acknowledgement.
@@ -85,23 +85,23 @@ impl Leader {
         if planted::is(Bug::AcknowledgedTailTruncated) && self.view.pending().is_some() {
             keeps_all = false;
         }
-        let given = if keeps_all { last } else { newest };
-        self.learner(link).given = given;
-        let tree = TreeDigest { zxid: past.visible, digest: past.digest };
+        let synced_to = if keeps_all { last } else { newest };
+        self.learner(link).synced_to = synced_to;
+        let tree = TreeDigest { zxid: sources.visible, digest: sources.digest };
         self.learner(link).tree = (tree.zxid == newest).then_some(tree);
         // TRUNC or SNAP removes uncommitted transactions that the learner acknowledged on an earlier connection. They
         // count again once it acknowledges them again.
         if let Some(acked) = self.acked.get_mut(&sid) {
-            *acked = given.min(*acked);
+            *acked = synced_to.min(*acked);
         }
-        let SyncSources { history, stored, .. } = past;
+        let SyncSources { history, stored, .. } = sources;
         let plan = match history.plan_across_epochs(last) {
             _ if keeps_all => history.plan(newest),
             // Apache's learners do not check the result of a TRUNC.
             Some(plan) if !self.learner(link).kind.is_apache() => plan,
             _ => history.plan_with(stored, last),
         };
-        let Some(plan) = self.readable_plan(sid, plan, past) else {
+        let Some(plan) = self.readable_plan(sid, plan, sources) else {
             self.refuse(link, "Apache 3.4 cannot read an uncommitted transaction".to_owned(), out);
             return;
         };
@@ -109,7 +109,7 @@ impl Leader {
             "Synchronizing with Learner sid: {} peerLastZxid={last} lastProcessedZxid={newest}: {plan}",
             sid.0
         );
-        self.send_plan(now, link, plan, last, past, out);
+        self.send_plan(now, link, plan, last, sources, out);
     }
 
     /// Sends what `plan` prescribes for a learner whose log ends at `last`, followed by NEWLEADER.
@@ -119,10 +119,10 @@ impl Leader {
         link: LearnerLinkId,
         plan: SyncPlan,
         last: Zxid,
-        past: SyncSources<'_>,
+        sources: SyncSources<'_>,
         out: &mut LeaderOutput,
     ) {
-        let SyncSources { history, visible, .. } = past;
+        let SyncSources { history, visible, .. } = sources;
         let newest = self.committed;
         let mut packets = Vec::new();
         let from = match plan {
@@ -154,7 +154,7 @@ impl Leader {
                 out.snapshots.push((out.effects.len(), link));
                 // The learner sends nothing while it writes the snapshot and reads it back. With only `initLimit`, a
                 // large tree on a slow disk would time out at each attempt.
-                self.learner(link).install_ms = flush_lag::write_ms(past.snapshot_bytes);
+                self.learner(link).install_ms = flush_lag::write_ms(sources.snapshot_bytes);
                 self.progressed(now, link);
                 from
             }
@@ -166,17 +166,17 @@ impl Leader {
 
     /// Appends NEWLEADER, and the outstanding proposals that the learner lacks.
     fn put_new_leader(&self, link: LearnerLinkId, packets: &mut Vec<u8>) {
-        let Learner { observer, given, .. } = self.learners[&link];
-        // This configuration takes effect at UPTODATE, which waits for the commit of `given`. A later reconfiguration
-        // reaches the learner as a proposal instead.
-        let changing =
-            self.phase == Phase::Broadcast && self.view.pending().is_some_and(|pending| pending.version() > given.0);
+        let LearnerHandler { observer, synced_to, .. } = self.learners[&link];
+        // This configuration takes effect at UPTODATE, which waits for the commit of `synced_to`. A later
+        // reconfiguration reaches the learner as a proposal instead.
+        let changing = self.phase == Phase::Broadcast
+            && self.view.pending().is_some_and(|pending| pending.version() > synced_to.0);
         let config = if changing { self.view.current() } else { self.view.last_seen() }.to_string();
         quorum::put(packets, PacketKind::NewLeader, self.epoch.zxid(), Some(config.as_bytes()), &[]);
         // Outstanding transactions belong to this epoch, not to the history before it. Apache sends them before
         // NEWLEADER, but its learners before 3.8.1 drop them there and fail at the COMMIT that follows
         // (ZOOKEEPER-4394).
-        for (zxid, payload) in self.outstanding.iter().filter(|(zxid, _)| !observer && *zxid > given) {
+        for (zxid, payload) in self.outstanding.iter().filter(|(zxid, _)| !observer && *zxid > synced_to) {
             quorum::put(packets, PacketKind::Proposal, *zxid, Some(payload), &[]);
         }
     }
@@ -191,7 +191,6 @@ impl Leader {
         if planted::is(Bug::LeaderBeforeQuorumHasHistory) {
             has_quorum = true;
         }
-
         let has_epoch = self.synced.contains(&self.settings.id);
         if self.phase != Phase::NewLeaderAcks || !has_quorum || !has_epoch {
             return;
@@ -218,7 +217,7 @@ impl Leader {
     pub(super) fn broadcast(&mut self, now: Instant, out: &mut LeaderOutput) {
         self.phase = Phase::Broadcast;
         out.established = !self.has_resigned();
-        let synced: Vec<LearnerLinkId> = self.at_stage(|stage| stage == Stage::Synced).collect();
+        let synced: Vec<LearnerLinkId> = self.at_stage(|stage| stage == HandlerStage::Synced).collect();
         for link in synced {
             self.bring_up_to_date(link, now, out);
         }
@@ -236,11 +235,12 @@ impl Leader {
         let lacks_some = self.acked.get(&sid).is_some_and(|acked| *acked < last_proposed);
         let learner = self.learner(link);
         learner.unacked = (lacks_some && !learner.observer).then_some((last_proposed, begin));
-        learner.stage = Stage::Serving;
+        learner.stage = HandlerStage::Serving;
         learner.deadline = deadline;
-        let tree = self.right_tree(link);
-        let data = self.news_for(link).map(|news| tree.map_or(news.clone(), |tree| tree.behind(&news)));
+        let tree = self.confirmed_digest(link);
+        let data =
+            self.features_for(link).map(|features| tree.map_or(features.clone(), |tree| tree.append_to(&features)));
         send(link, &Packet { data, ..Packet::bare(PacketKind::UpToDate, Zxid(-1)) }, out);
-        self.ask_learner(link, out);
+        self.send_check(link, out);
     }
 }

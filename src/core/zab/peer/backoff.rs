@@ -32,7 +32,7 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// This server was elected, and its leadership did not come about.
-    pub(super) fn elected_in_vain(&mut self, server: ServerId) {
+    pub(super) fn note_failed_election(&mut self, server: ServerId) {
         *self.failures.entry(server).or_default() += 1;
     }
 
@@ -56,7 +56,7 @@ impl Backoff {
     /// delays the next election until `retry_at`.
     pub(super) fn leader_lost(&mut self, rejected_by: Option<ServerId>, retry_at: Instant) {
         if let Some(leader) = rejected_by {
-            self.elected_in_vain(leader);
+            self.note_failed_election(leader);
             if self.rejected_by == rejected_by {
                 self.not_before = Some(retry_at);
             }

@@ -69,10 +69,10 @@ impl Peer {
     /// This server begins to serve an epoch at `zxid`. It has appended all that its leader has proposed so far.
     pub(super) fn catch_up_from(&mut self, zxid: Zxid) {
         self.guard.catching_up = self.guard.is_enabled.then_some((zxid, self.appended));
-        self.tell_if_caught_up();
+        self.report_if_caught_up();
     }
 
-    pub(super) fn tell_if_caught_up(&mut self) {
+    pub(super) fn report_if_caught_up(&mut self) {
         if let Some((zxid, _)) = self.guard.catching_up.take_if(|(_, end)| *end <= self.durable) {
             self.output.effects.push(Effect::CaughtUp(zxid));
         }

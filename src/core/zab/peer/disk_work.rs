@@ -3,11 +3,11 @@
 use crate::zab::effect::Effect;
 
 #[derive(Default, Debug)]
-pub(super) struct DiskWork {
+pub(super) struct DiskActivity {
     is_under_way: bool,
 }
 
-impl DiskWork {
+impl DiskActivity {
     /// Passes an effect to the driver, and notes it if it changes the disk.
     pub(super) fn emit(&mut self, effect: Effect, effects: &mut Vec<Effect>) {
         use Effect::{Install, InstallAndKeep, Reload, SaveEpochs, Truncate};

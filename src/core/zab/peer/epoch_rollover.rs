@@ -41,7 +41,7 @@ impl Peer {
         if self.leaving.is_some() || leader.is_between_epochs() || leader.has_resigned() {
             return;
         }
-        if !leader.may_go_on() {
+        if !leader.can_roll_over() {
             let late = now >= full.until;
             self.resign_if_drained(now, late, ROLLS_OVER);
             return;
@@ -52,18 +52,17 @@ impl Peer {
         if planted::is(Bug::NextEpochBeforeHistory) {
             is_durable = true;
         }
-
         if pipeline.has_proposals() || leader.committed() < leader.last_proposed() || !is_durable {
             return;
         }
         // A learner that is about to report its history would have to connect again. With short epochs it might never
         // join.
-        if leader.is_asking() && now < full.until {
+        if leader.awaits_ack_epoch() && now < full.until {
             return;
         }
         let mut out = leader::LeaderOutput::default();
-        leader.go_on(now, &mut out);
-        self.after_leader(now, self.at.1, out);
+        leader.roll_over(now, &mut out);
+        self.apply_leader_output(now, self.at.1, out);
     }
 
     /// A quorum follows the next epoch, so the waiting requests are ordered now.
@@ -73,13 +72,13 @@ impl Peer {
         let epoch = leader.epoch();
         pipeline.begin_epoch(epoch);
         tracing::info!("The epoch was full: this server now leads epoch {epoch}");
-        self.output.effects.push(Effect::GoOn(epoch));
+        self.output.effects.push(Effect::RolledOver(epoch));
         let last = pipeline.committed();
         let mut waiting = full.take().map(|full| full.waiting).unwrap_or_default();
-        waiting.retain(|ask| leader.awaits_answer(ask));
+        waiting.retain(|request| leader.awaits_reply(request));
         self.catch_up_from(last);
-        for ask in waiting {
-            self.order_admitted(now, wall, ask);
+        for request in waiting {
+            self.order_admitted(now, wall, request);
         }
     }
 }

@@ -58,7 +58,7 @@ impl Peer {
     }
 
     /// Closes the connections of clients that wait for a leader.
-    pub(super) fn let_clients_go(&mut self, why: &str) {
+    pub(super) fn close_held_clients(&mut self, why: &str) {
         if self.held_until.take().is_some() {
             tracing::info!("Closing the connections of all clients: {why}");
             self.output.effects.push(Effect::Unserve);
@@ -69,20 +69,20 @@ impl Peer {
     }
 
     /// Must be called before clients are served again.
-    pub(super) fn mind_held_clients(&mut self) {
+    pub(super) fn check_held_clients(&mut self) {
         if self.held_until.is_some() && !self.replica().is_some_and(Replica::holds_clients) {
-            self.let_clients_go("nobody knows what happened to their requests");
+            self.close_held_clients("nobody knows what happened to their requests");
         }
     }
 
     /// Handles timeouts of clients that wait for a leader.
-    pub(super) fn hold_on(&mut self, now: Instant) {
+    pub(super) fn check_hold_timeout(&mut self, now: Instant) {
         let mut is_late = self.held_until.is_some_and(|until| now >= until);
         if planted::is(Bug::HeldForEver) {
             is_late = false;
         }
         if is_late {
-            self.let_clients_go("there is no leader in time");
+            self.close_held_clients("there is no leader in time");
         }
     }
 }

@@ -17,13 +17,13 @@ use crate::zab::quorum::QuorumView;
 impl Peer {
     /// A leader that loses its voters before they have acknowledged its history steps down at once. It has lost
     /// those that look again, and those of `lost` that are not connected as learners either.
-    pub(super) fn on_voter_looks(&mut self, voter: ServerId, epoch: Option<Epoch>, lost: &BTreeSet<ServerId>) {
+    pub(super) fn on_voter_looking(&mut self, voter: ServerId, epoch: Option<Epoch>, lost: &BTreeSet<ServerId>) {
         if self.view.is_voter(voter) {
             self.others.insert(voter);
         }
         let Role::Leading(leading) = &mut self.role else { return };
         if let Some(epoch) = epoch {
-            leading.leader.data_is_of_epoch(voter, epoch);
+            leading.leader.note_data_epoch(voter, epoch);
         }
         // Without an observer master, an observer looks for the leader again and again until it connects to this one.
         if self.view.current().is_voter(voter) || !self.settings.observing.masters {
@@ -39,7 +39,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn as_leader(
+    pub(super) fn with_leader(
         &mut self,
         now: Instant,
         wall: WallMs,
@@ -50,18 +50,18 @@ impl Peer {
         let stored = self.stored.and_then(|stored| stored.for_learners(self.settings, self.durable));
         let tree = leading.state.visible();
         let snapshot_bytes = tree.approximate_snapshot_bytes();
-        let past =
+        let sources =
             SyncSources { history: &self.history, visible: tree.zxid(), digest: tree.digest(), snapshot_bytes, stored };
-        step(&mut leading.leader, past, &mut out);
-        self.after_leader(now, wall, out);
+        step(&mut leading.leader, sources, &mut out);
+        self.apply_leader_output(now, wall, out);
     }
 
-    pub(super) fn after_leader(&mut self, now: Instant, wall: WallMs, out: leader::LeaderOutput) {
+    pub(super) fn apply_leader_output(&mut self, now: Instant, wall: WallMs, out: leader::LeaderOutput) {
         let Role::Leading(leading) = &mut self.role else { return };
         let leader::LeaderOutput {
             effects,
-            asks,
-            answers,
+            requests,
+            replies,
             snapshots,
             diffs,
             established,
@@ -69,7 +69,7 @@ impl Peer {
             failed,
             is_contradicted,
         } = out;
-        self.output.answers.extend(answers);
+        self.output.replies.extend(replies);
         self.counts.snapshots += snapshots.len() as u64;
         if let LeaderState::Ordering(pipeline) = &mut leading.state {
             pipeline.set_serves_3_4(leading.leader.serves_3_4());
@@ -93,8 +93,8 @@ impl Peer {
             self.begin_ordering(now, wall);
         }
         if self.leaving.is_none() {
-            for ask in asks {
-                self.order(now, wall, ask);
+            for request in requests {
+                self.order(now, wall, request);
             }
         }
         if let Some(why) = failed {
@@ -112,7 +112,7 @@ impl Peer {
         }
         let first_session = leading.first_session;
         let local = self.ordering.local_sessions.map(|rules| self.new_local_sessions(rules, first_session));
-        self.mind_held_clients();
+        self.check_held_clients();
         self.held_until = None;
         self.is_after_suspicion = false;
         let Role::Leading(leading) = &mut self.role else { return };
@@ -120,10 +120,10 @@ impl Peer {
         self.integrity.become_authoritative();
         self.backoff.leader_found();
         self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
-        let PromotedState { mut data_tree, missed, replies: answers, requests, local: kept, owners, timeouts_ms } =
+        let PromotedState { mut data_tree, missed, answers: replies, requests, local: kept, owners, timeouts_ms } =
             replica.lead();
         self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
-        self.output.answers.extend(answers);
+        self.output.replies.extend(replies);
         set_config(&mut data_tree, &self.view, wall);
         let epoch = leading.leader.epoch();
         let last = data_tree.tree().zxid();
@@ -146,15 +146,15 @@ impl Peer {
         }
         leading.state = LeaderState::Ordering(Box::new(pipeline));
         self.catch_up_from(last);
-        for ask in requests {
-            self.order(now, wall, ask);
+        for request in requests {
+            self.order(now, wall, request);
         }
     }
 
     pub(super) fn pump_leading(&mut self, now: Instant) {
         self.end_quorum_wait(now, self.at.1);
         let Role::Leading(leading) = &mut self.role else { return };
-        if leading.leader.is_deserted() {
+        if leading.leader.have_followers_left() {
             self.end_role("a reconfiguration made another server the leader");
             return;
         }
@@ -170,11 +170,11 @@ impl Peer {
             leader.propose(now, &proposals, &mut out);
             self.output.log.push(Unlogged::Shared(proposals));
         }
-        for (behind, answer) in pipeline.take_learner_replies() {
-            leader.answer(behind, answer);
+        for (behind, reply) in pipeline.take_learner_replies() {
+            leader.queue_reply(behind, reply);
         }
-        leader.release_answers(leader.committed(), &mut out);
-        leader.ask(&mut out);
+        leader.release_replies(leader.committed(), &mut out);
+        leader.start_check(&mut out);
         if let Some(zxid) = leader.commit(now, &mut self.history, &mut out) {
             let batch = pipeline.commit(zxid);
             self.counts.commits += batch.as_ref().map_or(0, |batch| batch.results.len() as u64);
@@ -187,8 +187,8 @@ impl Peer {
         assert_eq!(pipeline.head().tree().zxid(), leader.last_proposed(), "the head has exactly the proposals");
         assert!(pipeline.committed() <= leader.committed(), "clients see only what a quorum has");
         assert_eq!(self.history.newest(), leader.committed(), "learners get exactly what is committed");
-        self.output.answers.append(&mut pipeline.take_replies());
-        self.output.answers.append(&mut out.answers);
+        self.output.replies.append(&mut pipeline.take_replies());
+        self.output.replies.append(&mut out.replies);
         self.output.effects.append(&mut out.effects);
         if let Some(view) = out.view {
             self.configure(view);

@@ -24,7 +24,7 @@ impl Peer {
     }
 
     /// Looks for another leader, or another observer master, if this one accepts connections and says nothing.
-    pub(super) fn mind_silence(&mut self, now: Instant) {
+    pub(super) fn check_first_packet_timeout(&mut self, now: Instant) {
         let Role::Following(following) = &self.role else { return };
         let Following { learner, master, .. } = following.as_ref();
         let leader = learner.leader();
@@ -33,7 +33,7 @@ impl Peer {
         let master = *master;
         if (is_replaceable || master != leader) && learner.silent_ms(now) > timeout_ms {
             if master == leader {
-                self.backoff.elected_in_vain(leader);
+                self.backoff.note_failed_election(leader);
             }
             self.end_role(&format!("server {master} accepts connections and has said nothing for {timeout_ms} ms"));
         }
@@ -59,7 +59,6 @@ impl Peer {
         if planted::is(Bug::StoppedLeaderFollowed) {
             return;
         }
-
         match &mut self.role {
             Role::Dialing(_, dialing) if dialing.leader == voter => dialing.is_obsolete = true,
             Role::Following(it) if it.learner.leader() == voter && !it.learner.is_established() => {
@@ -87,7 +86,7 @@ impl Peer {
             return;
         }
         if port == MasterPort::Quorum {
-            self.backoff.elected_in_vain(leader);
+            self.backoff.note_failed_election(leader);
         }
         if port == MasterPort::Quorum || self.masters.failed(now, leader) || self.leaving.is_some() {
             self.end_role(why);
@@ -154,10 +153,10 @@ impl Peer {
             renewals: Renewals::new(first_session),
         };
         self.role = Role::Following(Box::new(following));
-        self.after_learner(out);
+        self.apply_learner_output(out);
     }
 
-    pub(super) fn as_learner(
+    pub(super) fn with_learner(
         &mut self,
         link: LearnerLinkId,
         step: impl FnOnce(&mut Learner, &mut State<'_>, &mut learner::LearnerOutput),
@@ -173,27 +172,27 @@ impl Peer {
         }
         let mut state = State { replica: &mut following.replica, history: &mut self.history };
         step(&mut following.learner, &mut state, &mut out);
-        self.after_learner(out);
+        self.apply_learner_output(out);
     }
 
-    pub(super) fn after_learner(&mut self, out: learner::LearnerOutput) {
+    pub(super) fn apply_learner_output(&mut self, out: learner::LearnerOutput) {
         let Role::Following(following) = &mut self.role else { return };
         if !following.learner.is_established() {
             self.times.learning(self.at.0, following.learner.has_epoch());
         }
-        let learner::LearnerOutput { effects, log, established, went_on, reconfigured, activated, .. } = out;
+        let learner::LearnerOutput { effects, log, established, rolled_over, reconfigured, activated, .. } = out;
         let learner::LearnerOutput { appointed, leader_transfer, failed, has_gap, differs, look_again_at, .. } = out;
         let master = following.master;
         if let Some(observers) = &mut following.observers {
             for (zxid, leader) in activated {
                 observers.activated(zxid, leader);
             }
-            if went_on {
-                observers.go_on(following.learner.epoch(), &mut self.output.effects);
+            if rolled_over {
+                observers.roll_over(following.learner.epoch(), &mut self.output.effects);
             }
         }
-        if went_on {
-            self.output.effects.push(Effect::GoOn(following.learner.epoch()));
+        if rolled_over {
+            self.output.effects.push(Effect::RolledOver(following.learner.epoch()));
         }
         if let Some((zxid, _)) = log.last() {
             self.appended = *zxid;
@@ -208,7 +207,7 @@ impl Peer {
             self.emit_for_learner(effect);
         }
         if established {
-            self.mind_held_clients();
+            self.check_held_clients();
             if failed.is_none() {
                 self.begin_serving();
             }
@@ -235,7 +234,7 @@ impl Peer {
                 // Another leader has continued, so reads would be stale. They wait too.
                 self.output.effects.push(Effect::Hold(Instant::default()));
             }
-            Effect::DropTree => self.mind_held_clients(),
+            Effect::DropTree => self.check_held_clients(),
             _ => {}
         }
         let effect = match effect {
@@ -255,12 +254,12 @@ impl Peer {
         self.is_after_suspicion = false;
         self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
         self.output.effects.extend(replica.serve().map(Box::new).map(Effect::Publish));
-        let goes_on = self.lost_leader == Some((learner.leader(), learner.epoch()));
+        let is_same_leadership = self.lost_leader == Some((learner.leader(), learner.epoch()));
         let proposed = learner.proposed();
-        if goes_on && (learner.is_observer() || replica.follows_apache()) {
+        if is_same_leadership && (learner.is_observer() || replica.follows_apache()) {
             replica.close_undecided(&proposed);
         }
-        replica.link_changed(*master != learner.leader(), goes_on && replica.follows_apache());
+        replica.link_changed(*master != learner.leader(), is_same_leadership && replica.follows_apache());
         replica.ask_again(&proposed);
         replica.set_config(&self.view.current().to_string(), Zxid(self.view.current().version()));
         let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };

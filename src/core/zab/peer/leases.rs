@@ -152,7 +152,7 @@ impl Peer {
         for (shard, at) in replied.requested {
             let at = if replied.has_touches { at } else { replied.pinged.get(&shard).copied().unwrap_or_default() };
             let grant = LeaseGrant { request: LeaseRequest { shard, at }, grantor, is_lagging };
-            self.output.answers.push(OrderingReply::Lease(grant));
+            self.output.replies.push(OrderingReply::Lease(grant));
         }
         let must_repeat = is_granted && !replied.has_touches;
         renewals.is_due |= must_repeat;

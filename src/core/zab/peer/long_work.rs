@@ -26,13 +26,13 @@ impl Peer {
         self.at = (now, wall);
         if let Role::Following(following) = &self.role {
             let link = following.learner.link();
-            self.as_learner(link, |learner, state, out| learner.run_deferred(state, out));
+            self.with_learner(link, |learner, state, out| learner.run_deferred(state, out));
             return;
         }
         while self.leaving.is_none()
-            && let Some(ask) = self.pipeline_mut().and_then(Pipeline::next_admitted)
+            && let Some(request) = self.pipeline_mut().and_then(Pipeline::next_admitted)
         {
-            self.order_deferred(now, wall, ask);
+            self.order_deferred(now, wall, request);
         }
     }
 
@@ -64,9 +64,9 @@ impl Peer {
     }
 
     /// Orders a request of an earlier turn, unless its learner has lost the link meanwhile, and sends it again.
-    pub(super) fn order_deferred(&mut self, now: Instant, wall: WallMs, ask: OrderingRequest) {
-        if matches!(&self.role, Role::Leading(leading) if leading.leader.awaits_answer(&ask)) {
-            self.order_admitted(now, wall, ask);
+    pub(super) fn order_deferred(&mut self, now: Instant, wall: WallMs, request: OrderingRequest) {
+        if matches!(&self.role, Role::Leading(leading) if leading.leader.awaits_reply(&request)) {
+            self.order_admitted(now, wall, request);
         }
     }
 

@@ -20,11 +20,11 @@ use crate::types::Zxid;
 impl Peer {
     /// Starts read-only service once the search for a leader takes too long. A server whose data is in doubt does not
     /// serve it.
-    pub(super) fn look_on(&mut self, now: Instant, wall: WallMs) {
+    pub(super) fn tick_read_only(&mut self, now: Instant, wall: WallMs) {
         let since = *self.looking_since.get_or_insert(now);
         let Role::Looking(replica) = &self.role else { return };
         if let Some(sessions) = &mut self.read_only {
-            self.output.answers.extend(sessions.expire(now).into_iter().map(OrderingReply::Ended));
+            self.output.replies.extend(sessions.expire(now).into_iter().map(OrderingReply::Ended));
             return;
         }
         let is_due = |after_ms| now.since_ms(since) >= after_ms;
@@ -56,14 +56,14 @@ impl Peer {
 }
 
 /// Answers a request in read-only mode. Most writes were refused before.
-pub(super) fn answer_read_only(
+pub(super) fn handle_read_only(
     sessions: &mut LocalSessions,
     data_tree: &DataTree,
     now: Instant,
-    ask: OrderingRequest,
+    request: OrderingRequest,
 ) -> Vec<OrderingReply> {
     let zxid = data_tree.tree().zxid();
-    match ask {
+    match request {
         OrderingRequest::OpenSession { cnxn, timeout_ms, .. } => {
             vec![OrderingReply::opened(cnxn, sessions.open(now, cnxn, timeout_ms), timeout_ms, zxid)]
         }
@@ -88,7 +88,7 @@ pub(super) fn answer_read_only(
             vec![OrderingReply::Close(writes.writer.cnxn)]
         }
         OrderingRequest::Writes(writes) => {
-            writes.iter().map(|request| answer_write(sessions, zxid, &request)).collect()
+            writes.iter().map(|write| handle_read_only_write(sessions, zxid, &write)).collect()
         }
         OrderingRequest::Sync { .. }
         | OrderingRequest::Revalidate { .. }
@@ -98,7 +98,7 @@ pub(super) fn answer_read_only(
     }
 }
 
-fn answer_write(sessions: &mut LocalSessions, zxid: Zxid, request: &WriteRequest<'_>) -> OrderingReply {
+fn handle_read_only_write(sessions: &mut LocalSessions, zxid: Zxid, request: &WriteRequest<'_>) -> OrderingReply {
     let Writer { cnxn, session, .. } = *request.writer;
     let failed = |code: ErrorCode| (Outcome::Failed(code.code()), SessionChange::None);
     let (outcome, change) = match request.op {

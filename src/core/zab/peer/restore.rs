@@ -58,14 +58,14 @@ impl Peer {
         if current >= epoch {
             return;
         }
-        self.succeed_itself();
+        self.transfer_to_self();
         self.epochs.accepted = self.epochs.accepted.max(Epoch(epoch.0 - 1));
         self.disk_work.emit(Effect::SaveEpochs(self.epochs), &mut self.output.effects);
         self.end_role(SKIPS_EPOCHS);
     }
 
     /// The others wait for this leader, which ends its role.
-    fn succeed_itself(&mut self) {
+    fn transfer_to_self(&mut self) {
         let Role::Leading(leading) = &self.role else { return };
         let transfer = leading.leader.own_succession();
         let mut out = leader::LeaderOutput::default();
@@ -75,7 +75,7 @@ impl Peer {
     }
 
     /// See [`Event::RestoreBackup`](super::Event::RestoreBackup).
-    pub(super) fn begin_again(&mut self, data_tree: Box<DataTree>) {
+    pub(super) fn restore_backup(&mut self, data_tree: Box<DataTree>) {
         let zxid = data_tree.tree().zxid();
         if self.check_restore().ok().map(last_of) != Some(zxid) {
             tracing::info!(
@@ -83,7 +83,7 @@ impl Peer {
             );
             return;
         }
-        self.succeed_itself();
+        self.transfer_to_self();
         self.succession.restore(data_tree);
         self.end_role(RESTORE_REASON);
     }

@@ -17,7 +17,7 @@ impl Peer {
         self.note_committed();
         let led = self.leader().is_some();
         if !led && matches!(self.role, Role::Leading(_)) {
-            self.backoff.elected_in_vain(self.settings.id);
+            self.backoff.note_failed_election(self.settings.id);
         }
         self.times.role_ended();
         if self.is_observer() && !self.succession.is_decided() {
@@ -36,7 +36,7 @@ impl Peer {
         };
         self.role = Role::Settling(replica);
         if self.integrity.is_tree_wrong() {
-            self.let_clients_go("the tree is wrong");
+            self.close_held_clients("the tree is wrong");
         }
         if reload && !self.disk_work.is_under_way() {
             self.disk_work.emit(Effect::Reload, &mut self.output.effects);
@@ -49,7 +49,7 @@ impl Peer {
         let Leading { mut leader, state, full, wait, .. } = leading;
         let has_resigned = leader.has_resigned();
         let reads_until = leader.reads_until(self.at.0);
-        let unconfirmed = leader.take_own_answers();
+        let unconfirmed = leader.take_own_replies();
         tracing::info!("Shutdown Leader! reason: {why}");
         // Before its followers notice. They would choose it again while it stops, or waits for its disk.
         self.output.effects.push(Effect::Resign);
@@ -72,22 +72,22 @@ impl Peer {
         };
         self.all_committed &= !pipeline.has_proposals();
         self.log_unproposed(&mut pipeline);
-        let asked = pipeline.take_learner_replies().into_iter().map(|(_, answer)| answer);
-        let unconfirmed = unconfirmed.into_iter().chain(asked.filter(|it| !it.to().is_learner()));
+        let queued = pipeline.take_learner_replies().into_iter().map(|(_, reply)| reply);
+        let unconfirmed = unconfirmed.into_iter().chain(queued.filter(|it| !it.to().is_learner()));
         let mut deferred = pipeline.take_deferred();
         if has_resigned {
             // Earlier requests of their connections may have been turned away.
-            for ask in deferred.drain(..) {
-                self.turn_away(&ask);
+            for request in deferred.drain(..) {
+                self.reject(&request);
             }
         }
         let demoted = pipeline.into_demoted();
         let mut replica = Box::new(Replica::of_leader(demoted, unconfirmed, self.ordering.digests));
         let waiting = wait.map(|wait| wait.waiting).into_iter().chain(full.map(|full| full.waiting));
-        for ask in waiting.flatten().chain(deferred) {
-            replica.adopt_request(self.at.0, ask);
+        for request in waiting.flatten().chain(deferred) {
+            replica.adopt_request(self.at.0, request);
         }
-        self.output.answers.extend(replica.take_replies());
+        self.output.replies.extend(replica.take_replies());
         self.forwarded_to = None;
         self.hold_clients(&mut replica, reads_until);
         replica
@@ -98,17 +98,16 @@ impl Peer {
         tracing::info!("Shutdown Follower: {why}");
         self.output.effects.push(Effect::Close(learner.link(), why.to_owned()));
         if let Some(mut observers) = observers {
-            observers.tell(replica.take_learner_replies(), &self.history, &mut self.output.effects);
+            observers.publish(replica.take_learner_replies(), &self.history, &mut self.output.effects);
             let closed = observers.links().map(|link| Effect::Close(link, "this server stopped following".to_owned()));
             self.output.effects.extend(closed);
             self.output.effects.push(Effect::Unlisten);
         }
-
         self.integrity.note_digests(replica.take_digest_check(), &mut self.counts);
         if replica.serves() {
             self.lacks_keeper = replica.keeper_support() != KeeperSupport::Everywhere;
             self.output.batches.extend(replica.take_batch());
-            self.output.answers.extend(replica.take_replies());
+            self.output.replies.extend(replica.take_replies());
             replica.lose_leader();
             let id = learner.leader();
             let epoch = learner.epoch();
@@ -160,7 +159,6 @@ impl Peer {
                     // All zxids of an epoch look alike.
                     voted = Zxid(zxid.0 | 0xffff_ffff);
                 }
-
                 self.counts.lookings += 1;
                 let decided = self.succession.settle(zxid, self.integrity.is_log_intact());
                 let state = StateSummary { epoch: self.epochs.current, zxid: voted };

@@ -4,7 +4,7 @@
 use super::{Effect, Following, Instant, LeaderState, Leading, Peer, Role, leader};
 
 /// How long a leader that steps down waits for a follower with all transactions, and how long a stopping learner waits
-/// for the leader's answers to its clients. After that they leave anyway.
+/// for the leader's replies to its clients. After that they leave anyway.
 pub(super) const DRAIN_TIMEOUT_MS: u64 = 1000;
 
 /// How long Apache's learners have to apply committed transactions before the leader steps down. A learner that loses
@@ -33,7 +33,7 @@ impl Peer {
             return;
         }
         self.leaving = Some(ShutdownPhase::Draining { until: now.after_ms(DRAIN_TIMEOUT_MS) });
-        self.let_clients_go(STOPS);
+        self.close_held_clients(STOPS);
         match &self.role {
             Role::Leading(_) | Role::Following(_) if self.mode().is_none() => self.end_role(STOPS),
             // `leave_if_drained` continues this.

@@ -163,7 +163,7 @@ impl Counts {
     }
 }
 
-/// Figures that only a leader has.
+/// Metrics that only a leader has.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderMetrics {
     /// Connections of learners, including those that are still being synchronised.

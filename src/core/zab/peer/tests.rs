@@ -83,7 +83,7 @@ struct Server {
     looking: Option<StateSummary>,
     /// Until when its vote avoids these servers.
     avoided: BTreeMap<i64, Instant>,
-    /// The hand-over that a stopping leader has sent.
+    /// The leader transfer that a stopping leader has sent.
     named: Option<LeaderTransfer>,
     listening: Option<MasterPort>,
     serving: Option<(Mode, Tree)>,
@@ -103,12 +103,12 @@ struct Server {
     leader_replies: usize,
     replies: Vec<(i32, Outcome<'static>)>,
     /// The operation of the last request with each xid.
-    asked: BTreeMap<i32, OpCode>,
+    ops: BTreeMap<i32, OpCode>,
     opened: Vec<SessionId>,
     /// Sessions that ended because their clients closed them.
     closed: Vec<SessionChange>,
-    answers: Vec<OrderingReply>,
-    /// How many handshakes have heard that their session exists. These are not among the `answers`.
+    ordering_replies: Vec<OrderingReply>,
+    /// How many handshakes have heard that their session exists. These are not among the `ordering_replies`.
     revalidated: usize,
     /// Grants on their way to this server over election connections. Only a test delivers them.
     early_grants: Vec<Token>,
@@ -231,7 +231,7 @@ impl Cluster {
     fn add(&mut self, id: i64, view: QuorumView) {
         let server = Server {
             node: None,
-            asked: BTreeMap::new(),
+            ops: BTreeMap::new(),
             disk: Disk::default(),
             disk_stuck: false,
             epochs_stuck: false,
@@ -255,7 +255,7 @@ impl Cluster {
             replies: Vec::new(),
             opened: Vec::new(),
             closed: Vec::new(),
-            answers: Vec::new(),
+            ordering_replies: Vec::new(),
             revalidated: 0,
             early_grants: Vec::new(),
             relayed_grants: 0,
@@ -387,7 +387,7 @@ impl Cluster {
             }
             Action::Publish(batch) => self.show(id, *batch),
             Action::Reply(_, OrderingReply::Revalidated { .. }) => self.server(id).revalidated += 1,
-            Action::Reply(_, answer) => self.server(id).answers.push(answer),
+            Action::Reply(_, reply) => self.server(id).ordering_replies.push(reply),
             Action::Elect(elections::Event::Role(event)) => self.note_vote(id, event),
             Action::Elect(elections::Event::LeaderReplied) => self.server(id).leader_replies += 1,
             Action::Elect(elections::Event::Resign) => self.server(id).resignations += 1,
@@ -489,7 +489,7 @@ impl Cluster {
             }
             match (commit.to, *commit.session) {
                 (Some((CNXN, _)), SessionChange::Opened { session, .. }) => server.opened.push(session),
-                (Some((CNXN, xid)), _) => server.replies.push((xid, outcome(server.asked[&xid], commit.reply))),
+                (Some((CNXN, xid)), _) => server.replies.push((xid, outcome(server.ops[&xid], commit.reply))),
                 _ => {}
             }
         }
@@ -553,7 +553,7 @@ impl Cluster {
     /// Gives each looking server a leader: one that serves already, or the server with the newest history if a quorum
     /// looks.
     fn elect(&mut self) {
-        self.tell_leaders();
+        self.report_looking_voters();
         self.install_named_leaders();
         let leader =
             self.servers.iter().find(|(_, s)| matches!(s.serving, Some((Mode::Leading, _)))).map(|(id, _)| *id);
@@ -595,7 +595,8 @@ impl Cluster {
         }
     }
 
-    /// Ends the elections that a reconfiguration or a leader transfer has decided, and spreads the newest configuration.
+    /// Ends the elections that a reconfiguration or a leader transfer has decided, and spreads the newest
+    /// configuration.
     fn install_named_leaders(&mut self) {
         let appointed: BTreeMap<i64, ServerId> =
             self.servers.iter_mut().filter_map(|(id, server)| Some((*id, server.appointed.take()?))).collect();
@@ -621,8 +622,8 @@ impl Cluster {
         }
     }
 
-    /// Tells leaders who looks for another one.
-    fn tell_leaders(&mut self) {
+    /// Reports to each leader the voters that look for another one.
+    fn report_looking_voters(&mut self) {
         let looking = self.servers.iter().filter_map(|(id, server)| Some((ServerId(*id), server.looking?.epoch)));
         let voters: Vec<(ServerId, Epoch)> = looking.filter(|(id, _)| self.view.is_voter(*id)).collect();
         let others: Vec<i64> =
@@ -783,16 +784,16 @@ impl Cluster {
         };
         let op = WriteOp::decode(OpCode::Create, &body);
         assert!(matches!(&op, WriteOp::Create { acl: Some(acl), .. } if *acl == AclList::OPEN), "{op:?}");
-        self.ask(at, session, xid, OpCode::Create, &body);
+        self.submit(at, session, xid, OpCode::Create, &body);
     }
 
-    fn ask(&mut self, at: i64, session: SessionId, xid: i32, op: OpCode, body: &[u8]) {
-        self.ask_as(at, session, Vec::new(), Request { xid, op: op as i32, body });
+    fn submit(&mut self, at: i64, session: SessionId, xid: i32, op: OpCode, body: &[u8]) {
+        self.submit_as(at, session, Vec::new(), Request { xid, op: op as i32, body });
     }
 
-    fn ask_as(&mut self, at: i64, session: SessionId, ids: Vec<Id>, request: Request<'_>) {
+    fn submit_as(&mut self, at: i64, session: SessionId, ids: Vec<Id>, request: Request<'_>) {
         let writer = Writer { cnxn: CNXN, session, ids: Arc::new(ids), dialect: Dialect::Keeper };
-        self.server(at).asked.insert(request.xid, OpCode::from_wire(request.op).expect("it is known"));
+        self.server(at).ops.insert(request.xid, OpCode::from_wire(request.op).expect("it is known"));
         self.event(at, Event::Request(OrderingRequest::Writes(Writes::one(writer, request))));
     }
 

@@ -36,14 +36,14 @@ impl Server {
         let fleet: Vec<SessionId> = (1..=SESSIONS).map(|slot| server.open(cnxn(slot), 5000)).collect();
         for (slot, session) in (1..).zip(&fleet) {
             let creates = (0..EPHEMERALS_EACH).map(|at| create_as(&format!("/{slot}-{at}"), 0, CreateMode::Ephemeral));
-            server.ask(writes(cnxn(slot), *session, 1, creates.collect()));
+            server.submit(writes(cnxn(slot), *session, 1, creates.collect()));
         }
         server.settle();
         (server, fleet)
     }
 
     fn open(&mut self, cnxn: CnxnId, timeout_ms: i32) -> SessionId {
-        self.ask(OrderingRequest::OpenSession { cnxn, timeout_ms, session: None });
+        self.submit(OrderingRequest::OpenSession { cnxn, timeout_ms, session: None });
         self.settle();
         *self.head().sessions().keys().max().expect("it was opened")
     }
@@ -52,8 +52,8 @@ impl Server {
         self.ordering.safe_state().unwrap().0
     }
 
-    fn ask(&mut self, ask: OrderingRequest) {
-        self.ordering.order(self.now, WallMs(0), vec![ask].drain(..));
+    fn submit(&mut self, request: OrderingRequest) {
+        self.ordering.order(self.now, WallMs(0), vec![request].drain(..));
     }
 
     fn end_turn(&mut self) {
@@ -108,10 +108,10 @@ fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
         server.deleted()
     );
 
-    server.ask(write(server.bystander, 1, create("/between", 0)));
+    server.submit(write(server.bystander, 1, create("/between", 0)));
     assert!(has(&server.ordering, "/between"));
     let returned = *fleet.last().unwrap();
-    server.ask(OrderingRequest::Touch(vec![(returned, server.now)]));
+    server.submit(OrderingRequest::Touch(vec![(returned, server.now)]));
     server.settle();
     assert_eq!(server.head().sessions_with_ephemerals().collect::<Vec<_>>(), [returned]);
 }
@@ -120,10 +120,10 @@ fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
 fn other_writes_pass_many_closes_but_not_those_of_their_own_connection() {
     let (mut server, fleet) = Server::with_a_fleet();
     for (slot, session) in (1..).zip(&fleet) {
-        server.ask(writes(cnxn(slot), *session, 2, vec![close()]));
+        server.submit(writes(cnxn(slot), *session, 2, vec![close()]));
     }
-    server.ask(writes(cnxn(SESSIONS), *fleet.last().unwrap(), 3, vec![create("/too-late", 0)]));
-    server.ask(write(server.bystander, 1, create("/between", 0)));
+    server.submit(writes(cnxn(SESSIONS), *fleet.last().unwrap(), 3, vec![create("/too-late", 0)]));
+    server.submit(write(server.bystander, 1, create("/between", 0)));
     server.work();
     assert!(has(&server.ordering, "/between") && server.deleted() < 3 * turn_units(), "{}", server.deleted());
     server.settle();
@@ -137,10 +137,10 @@ fn a_burst_of_writes_is_ordered_in_turns_and_touches_pass_it() {
     let short = server.open(cnxn(1), 5000);
     let count = 3 * turn_units();
     for number in 0..count {
-        server.ask(write(server.bystander, number as i32, create(&format!("/{number}"), 0)));
+        server.submit(write(server.bystander, number as i32, create(&format!("/{number}"), 0)));
     }
     assert!(!has(&server.ordering, &format!("/{}", turn_units())));
-    server.ask(OrderingRequest::Touch(vec![(short, Instant(20_000))]));
+    server.submit(OrderingRequest::Touch(vec![(short, Instant(20_000))]));
     let Engine::Standalone(pipeline) = &server.ordering.engine else { unreachable!() };
     assert!(pipeline.sessions().buckets().all(|(deadline, _)| deadline > Instant(20_000)));
     assert_eq!(server.work(), 2);
@@ -153,17 +153,17 @@ fn a_new_quota_is_counted_in_turns_and_includes_exactly_the_earlier_writes() {
     let mut server = Server::new();
     let children = 3 * turn_units();
     let creates = (0..children).map(|number| create(&format!("/app/{number}"), 2));
-    server.ask(writes(CNXN, server.bystander, 1, [create("/app", 0)].into_iter().chain(creates).collect()));
+    server.submit(writes(CNXN, server.bystander, 1, [create("/app", 0)].into_iter().chain(creates).collect()));
     server.settle();
     let stats = "/zookeeper/quota/app/zookeeper_stats";
     let around =
         vec![create("/zookeeper/quota/app", 0), create("/app/before", 1), create(stats, 0), create("/app/after", 1)];
-    server.ask(writes(CNXN, server.bystander, 1, around));
+    server.submit(writes(CNXN, server.bystander, 1, around));
     assert!(server.work() >= 3);
     let expected = format!("count={},bytes={}", children + 2, 2 * children + 1);
     assert_eq!(server.head().get(stats).unwrap().data(), Some(expected.as_bytes()));
     assert!(has(&server.ordering, "/app/after"));
 
-    server.ask(write(server.bystander, 5, create(stats, 0)));
+    server.submit(write(server.bystander, 5, create(stats, 0)));
     assert_eq!(server.work(), 1, "a create that must fail counts nothing");
 }

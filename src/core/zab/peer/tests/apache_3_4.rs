@@ -13,7 +13,7 @@ fn create2(c: &mut Cluster, at: i64, path: &str) -> bool {
     body.put_buffer(None);
     AclList::OPEN.encode(&mut body);
     body.put_int(0);
-    c.ask(at, session, 1, OpCode::Create2, &body);
+    c.submit(at, session, 1, OpCode::Create2, &body);
     c.deliver_all();
     match c.servers[&at].replies.last() {
         Some((1, Outcome::Created { .. })) => true,
@@ -67,7 +67,7 @@ fn an_old_member_gets_no_transaction_above_its_limit() {
         }
         body.put_raw(&[0xff, 0xff, 0xff, 0xff, 1, 0xff, 0xff, 0xff, 0xff]);
         assert!(body.len() < 10_000);
-        c.ask(2, session, 1, OpCode::Multi, &body);
+        c.submit(2, session, 1, OpCode::Multi, &body);
         c.deliver_all();
         let longest = c.servers[&1].disk.log.iter().map(|(_, payload)| payload.len()).max().unwrap();
         assert_eq!(longest <= 10_000 + 1024, is_3_4, "{longest}");

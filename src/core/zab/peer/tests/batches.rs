@@ -61,7 +61,7 @@ fn packets_with_writes(c: &mut Cluster, data_bytes: &[usize]) -> Vec<PacketKind>
         AclList::OPEN.encode(&mut body);
         body.put_int(0);
         Request { xid, op: OpCode::Create as i32, body: &body }.put(&mut frames);
-        c.server(2).asked.insert(xid, OpCode::Create);
+        c.server(2).ops.insert(xid, OpCode::Create);
     }
     c.cut.insert((2, 3));
     let writes = Writes::new(Writer::forwarded(CNXN, session, Arc::default()), frames.into(), data_bytes.len());

@@ -49,7 +49,7 @@ fn clients_do_not_notice_a_new_epoch() {
     assert!(epoch > 5, "{epoch}");
     for id in 1..=3 {
         assert_eq!(replies(&c, id), (1..=20).collect::<Vec<_>>());
-        assert!(c.servers[&id].answers.is_empty(), "{:?}", c.servers[&id].answers);
+        assert!(c.servers[&id].ordering_replies.is_empty(), "{:?}", c.servers[&id].ordering_replies);
         assert_eq!(follows(&c, id)[..2], follows(&c, id)[1..]);
         assert!(follows(&c, id)[0] >= epoch);
         c.assert_everywhere(&format!("/{id}_20"), true);
@@ -502,8 +502,8 @@ fn local_sessions_outlast_an_epoch() {
     c.run(2);
     for at in [1, 3] {
         c.event(at, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 30_000, session: None }));
-        let answers = std::mem::take(&mut c.server(at).answers);
-        let [OrderingReply::Replied(_, opened)] = &answers[..] else { panic!("{answers:?}") };
+        let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
+        let [OrderingReply::Replied(_, opened)] = &ordering_replies[..] else { panic!("{ordering_replies:?}") };
         let SessionChange::Opened { session, .. } = *opened.iter().next().unwrap().session else {
             panic!("{opened:?}")
         };

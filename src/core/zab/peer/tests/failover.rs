@@ -265,7 +265,7 @@ fn a_client_that_has_gone_on_elsewhere_is_let_go_without_its_old_requests() {
     settle(&mut c);
     c.assert_everywhere("/new", true);
     c.assert_everywhere("/too_late", false);
-    assert!(c.servers[&1].answers.iter().any(|answer| matches!(answer, OrderingReply::Moved(CNXN))));
+    assert!(c.servers[&1].ordering_replies.iter().any(|answer| matches!(answer, OrderingReply::Moved(CNXN))));
     assert_kept(&c);
 }
 
@@ -285,10 +285,10 @@ fn handshakes_and_syncs_wait_for_the_next_leader() {
     c.kill(3);
     c.cut.clear();
     settle(&mut c);
-    let answers = &c.servers[&1].answers;
+    let ordering_replies = &c.servers[&1].ordering_replies;
     assert!(
-        matches!(answers[..], [OrderingReply::Synced(CNXN), OrderingReply::Attached { session: Some(_), .. }]),
-        "{answers:?}"
+        matches!(ordering_replies[..], [OrderingReply::Synced(CNXN), OrderingReply::Attached { session: Some(_), .. }]),
+        "{ordering_replies:?}"
     );
     assert_eq!(c.servers[&1].peer().state().unwrap().0.sessions().len(), 3);
     assert_kept(&c);
@@ -330,7 +330,7 @@ fn a_write_is_done_once(hears: bool) {
 }
 
 #[test]
-fn a_leader_that_goes_on_does_not_repeat_what_it_has_proposed() {
+fn a_leader_that_continues_does_not_repeat_what_it_has_proposed() {
     a_write_is_done_once(true);
     a_write_is_done_once(false);
 }
@@ -351,7 +351,7 @@ fn an_observer_that_returns_to_its_leader_repeats_no_write() {
     c.deliver_all();
     hang_up_on(&mut c, 4);
     let is_closed = |answer: &OrderingReply| matches!(answer, OrderingReply::Undecided(CNXN));
-    assert!(c.servers[&4].answers.iter().any(is_closed), "{:?}", c.servers[&4].answers);
+    assert!(c.servers[&4].ordering_replies.iter().any(is_closed), "{:?}", c.servers[&4].ordering_replies);
     for id in [1, 2] {
         c.server(id).disk_stuck = false;
     }
@@ -364,7 +364,7 @@ fn an_observer_that_returns_to_its_leader_repeats_no_write() {
 /// proposed. And it refuses all writes of a session until the server has told it over the new connection that the
 /// session is there. `arrives` tells whether the leader gets the request, and proposes it.
 #[track_caller]
-fn apaches_leader_goes_on(arrives: bool) {
+fn apaches_leader_continues(arrives: bool) {
     let mut c = Cluster::three();
     c.strangers.insert(3);
     c.run(2);
@@ -372,7 +372,7 @@ fn apaches_leader_goes_on(arrives: bool) {
     let other = CnxnId { slot: 8, ..CNXN };
     c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: other, timeout_ms: 30_000, session: None }));
     c.deliver_all();
-    c.server(1).answers.clear();
+    c.server(1).ordering_replies.clear();
     for id in [2, 3] {
         c.server(id).disk_stuck = true;
     }
@@ -384,23 +384,28 @@ fn apaches_leader_goes_on(arrives: bool) {
     }
     c.hang_up();
     c.cut.clear();
-    let mut told = 0;
+    let mut revalidations = 0;
     for _ in 0..3 {
         c.elect();
         while c.flush() | c.deliver() {
             let sent = c.on_the_way(1, true);
-            told = told.max(sent.iter().filter(|packet| packet.kind == PacketKind::Revalidate).count());
+            revalidations =
+                revalidations.max(sent.iter().filter(|packet| packet.kind == PacketKind::Revalidate).count());
         }
     }
     for id in [2, 3] {
         c.server(id).disk_stuck = false;
     }
     c.deliver_all();
-    assert_eq!((c.leader(), told), (3, usize::from(arrives)), "the idle connection claims nothing");
-    let answers = &c.servers[&1].answers;
+    assert_eq!((c.leader(), revalidations), (3, usize::from(arrives)), "the idle connection claims nothing");
+    let ordering_replies = &c.servers[&1].ordering_replies;
     assert!(
-        if arrives { answers.is_empty() } else { matches!(answers[..], [OrderingReply::Undecided(CNXN)]) },
-        "{answers:?}"
+        if arrives {
+            ordering_replies.is_empty()
+        } else {
+            matches!(ordering_replies[..], [OrderingReply::Undecided(CNXN)])
+        },
+        "{ordering_replies:?}"
     );
     assert_eq!(results(&c, 1), if arrives { vec![(1, true)] } else { vec![] });
     c.assert_everywhere("/a", arrives);
@@ -408,9 +413,9 @@ fn apaches_leader_goes_on(arrives: bool) {
 }
 
 #[test]
-fn apaches_leader_that_goes_on_costs_only_those_whose_writes_it_may_have() {
-    apaches_leader_goes_on(true);
-    apaches_leader_goes_on(false);
+fn apaches_leader_that_continues_costs_only_those_whose_writes_it_may_have() {
+    apaches_leader_continues(true);
+    apaches_leader_continues(false);
 }
 
 /// Server 3 leads and loses its followers. A client here waits for a write that the others have not got.
@@ -456,7 +461,7 @@ fn a_leader_that_leads_again_keeps_its_clients() {
     c.create(3, session, 4, "/c");
     c.deliver_all();
     assert_eq!((results(&c, 3), c.servers[&3].unserved), (vec![(1, true), (2, true), (4, true)], 0));
-    assert!(c.servers[&3].answers.iter().any(|answer| matches!(answer, OrderingReply::Synced(CNXN))));
+    assert!(c.servers[&3].ordering_replies.iter().any(|answer| matches!(answer, OrderingReply::Synced(CNXN))));
     let sessions = c.servers[&3].peer().state().unwrap().0.sessions();
     assert!(sessions.len() == 3 && sessions.keys().all(|session| session.0 >> 56 == 3), "{sessions:?}");
     c.assert_everywhere("/a", true);
@@ -482,19 +487,22 @@ fn a_leader_that_follows_sends_its_lost_writes_to_the_next() {
 }
 
 fn has_closed(c: &Cluster, id: i64) -> bool {
-    c.servers[&id].answers.iter().any(|it| matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Undecided(CNXN)))
+    c.servers[&id]
+        .ordering_replies
+        .iter()
+        .any(|it| matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Undecided(CNXN)))
 }
 
 /// Server 3 is cut off, and orders what its client asks. The others replace it and commit more. Then it hears of that.
 fn a_leader_is_falsely_suspected(
-    ask: impl Fn(&mut Cluster, SessionId),
+    submit: impl Fn(&mut Cluster, SessionId),
     meanwhile: impl Fn(&mut Cluster, SessionId),
 ) -> Cluster {
     let mut c = Cluster::three();
     c.run(2);
     let session = c.open_session(3);
     c.cut.extend([(3, 1), (3, 2)]);
-    ask(&mut c, session);
+    submit(&mut c, session);
     c.deliver_all();
     let serving = c.server(3).serving.take();
     for id in [1, 2] {
@@ -547,11 +555,11 @@ fn a_replaced_leader_repeats_no_write_of_a_client_that_has_left() {
 /// A request that Apache's leader cannot read is not sent on, and no later write may overtake it.
 #[test]
 fn a_replaced_leader_closes_a_connection_whose_request_it_cannot_repeat() {
-    let ask = |c: &mut Cluster, session| {
-        c.ask(3, session, 1, OpCode::Create, &[]);
+    let submit = |c: &mut Cluster, session| {
+        c.submit(3, session, 1, OpCode::Create, &[]);
         c.create(3, session, 2, "/a");
     };
-    let c = a_leader_is_falsely_suspected(ask, |_, _| {});
+    let c = a_leader_is_falsely_suspected(submit, |_, _| {});
     assert_eq!((results(&c, 3), has_closed(&c, 3)), (vec![], true));
     c.assert_everywhere("/a", false);
 }

@@ -716,7 +716,7 @@ fn session_ids_stay_unique_when_the_clock_goes_back() {
                 let session = c.open_session(at);
                 assert_eq!(session.0 >> 56, at);
                 assert!(ids.insert(session), "{session} for the second time, in round {round}");
-                c.ask(at, session, 1, OpCode::CloseSession, &[]);
+                c.submit(at, session, 1, OpCode::CloseSession, &[]);
                 c.deliver_all();
             }
         }
@@ -826,7 +826,7 @@ fn link_of_server_1(c: &Cluster) -> LearnerLinkId {
 
 /// An Apache leader may have lost a transaction in its own log. It would leave it out each time.
 #[test]
-fn a_learner_asks_for_everything_after_a_gap() {
+fn a_learner_requests_a_snapshot_after_a_gap() {
     let mut c = Cluster { history: Limits { count_min: 2, bytes_max: 0 }, ..Cluster::new(THREE) };
     for id in 1..=3 {
         c.start(id);

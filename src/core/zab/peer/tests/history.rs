@@ -123,7 +123,7 @@ fn a_server_that_lost_its_history_has_no_vote_until_it_has_the_leaders() {
 /// much of the log.
 #[test]
 fn a_follower_far_behind_gets_transactions_from_the_log() {
-    for (told, is_diff) in [
+    for (reported, is_diff) in [
         (None, false),
         (Some(Stored { after: Zxid::ZERO, snapshot_bytes: 0 }), true),
         (Some(Stored { after: Zxid::ZERO, snapshot_bytes: 1_000_000 }), true),
@@ -147,7 +147,7 @@ fn a_follower_far_behind_gets_transactions_from_the_log() {
             c.write(leader, &format!("/n{number}"));
             c.run(1);
         }
-        if let Some(stored) = told {
+        if let Some(stored) = reported {
             c.event(leader, Event::Stored(stored));
         }
         c.start(away);
@@ -156,9 +156,9 @@ fn a_follower_far_behind_gets_transactions_from_the_log() {
         c.run(10);
         assert_eq!(c.modes().into_iter().find(|(id, _)| *id == away), Some((away, Some(Mode::Following))));
         let sent: Vec<Zxid> = c.logs_sent.iter().map(|(after, _)| *after).collect();
-        assert_eq!(sent, if is_diff { vec![last] } else { vec![] }, "{told:?}");
+        assert_eq!(sent, if is_diff { vec![last] } else { vec![] }, "{reported:?}");
         let counts = c.servers[&leader].peer().counts();
-        assert_eq!(counts.snapshots, u64::from(!is_diff), "{told:?}");
+        assert_eq!(counts.snapshots, u64::from(!is_diff), "{reported:?}");
         c.assert_agreement();
         c.assert_everywhere("/meanwhile", true);
         c.assert_everywhere("/n7", true);
@@ -190,7 +190,7 @@ fn times_to_live_work_after_a_snapshot() {
     AclList::OPEN.encode(&mut body);
     body.put_int(5);
     body.put_long(1000);
-    c.ask(3, session, 1, OpCode::CreateTtl, &body);
+    c.submit(3, session, 1, OpCode::CreateTtl, &body);
     c.deliver_all();
     assert!(matches!(c.servers[&3].replies.last(), Some((1, Outcome::Created { .. }))), "{:?}", c.servers[&3].replies);
 }
@@ -236,7 +236,7 @@ fn create_large_znodes(c: &mut Cluster, prefix: &str) {
         body.put_buffer(Some(&vec![0; 1_000_000]));
         AclList::OPEN.encode(&mut body);
         body.put_int(0);
-        c.ask(3, session, 1 + number, OpCode::Create, &body);
+        c.submit(3, session, 1 + number, OpCode::Create, &body);
         c.deliver_all();
     }
 }

@@ -7,13 +7,13 @@ use crate::proto::keeper::FeatureQuery;
 /// Whether a new client of this server learns of the features.
 fn offers(c: &mut Cluster, at: i64) -> bool {
     let session = c.open_session(at);
-    c.server(at).answers.clear();
+    c.server(at).ordering_replies.clear();
     let mut body = Vec::new();
     body.put_string(FeatureQuery::Features.path());
-    c.ask(at, session, 1, OpCode::GetData, &body);
+    c.submit(at, session, 1, OpCode::GetData, &body);
     c.deliver_all();
     // The leader answers at once, because no write is under way. A learner adds the answer to its next batch.
-    let outcome = match c.servers[&at].answers.last() {
+    let outcome = match c.servers[&at].ordering_replies.last() {
         Some(OrderingReply::Replied(_, results)) => outcome(OpCode::GetData, results.iter().next().unwrap().reply),
         _ => c.servers[&at].replies.last().expect("it answers").1.clone(),
     };
@@ -31,7 +31,7 @@ fn delete_tree(c: &mut Cluster, at: i64, session: SessionId, xid: i32) {
     let mut body = Vec::new();
     body.put_string("/t");
     body.put_int(100);
-    c.ask(at, session, xid + 2, OpCode::DeleteTree, &body);
+    c.submit(at, session, xid + 2, OpCode::DeleteTree, &body);
     c.deliver_all();
 }
 
@@ -103,7 +103,7 @@ fn the_features_stay_when_a_leader_of_ringkeeper_dies() {
 
 /// An Apache leader would not answer such a request, so its learner must not forward it.
 #[test]
-fn under_a_leader_of_apache_a_client_must_ask_again() {
+fn under_a_leader_of_apache_a_client_must_retry() {
     let mut c = Cluster::new(THREE);
     c.strangers.insert(3);
     for id in 1..=3 {
@@ -115,9 +115,9 @@ fn under_a_leader_of_apache_a_client_must_ask_again() {
     let session = c.open_session(1);
     delete_tree(&mut c, 1, session, 1);
     assert!(
-        matches!(c.servers[&1].answers.last(), Some(OrderingReply::Undecided(CNXN))),
+        matches!(c.servers[&1].ordering_replies.last(), Some(OrderingReply::Undecided(CNXN))),
         "{:?}",
-        c.servers[&1].answers
+        c.servers[&1].ordering_replies
     );
     c.assert_everywhere("/t/a", true);
 }

@@ -72,7 +72,7 @@ fn a_stopping_leader_answers_accepted_requests_and_takes_no_new_ones() {
     c.assert_agreement();
 }
 
-/// A server that received the hand-over would lead, and wait for one that did not receive it and votes.
+/// A server that received HANDOVER would lead, and wait for one that did not receive it and votes.
 #[test]
 fn no_successor_is_named_if_too_few_servers_understand_it() {
     let mut c = Cluster::three();

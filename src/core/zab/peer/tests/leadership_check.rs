@@ -9,8 +9,8 @@ impl Cluster {
     }
 
     fn synced(&mut self, at: i64) -> usize {
-        let answers = std::mem::take(&mut self.server(at).answers);
-        answers.iter().filter(|answer| matches!(answer, OrderingReply::Synced(CNXN))).count()
+        let ordering_replies = std::mem::take(&mut self.server(at).ordering_replies);
+        ordering_replies.iter().filter(|answer| matches!(answer, OrderingReply::Synced(CNXN))).count()
     }
 }
 
@@ -34,21 +34,21 @@ fn a_leader_that_is_cut_off_answers_no_sync() {
 }
 
 #[test]
-fn syncs_that_arrive_together_share_a_question() {
+fn syncs_that_arrive_together_share_a_check() {
     let mut c = Cluster::three();
     c.run(2);
     for _ in 0..3 {
         c.sync(3);
     }
-    let asked = c.on_the_way(1, false).len();
-    assert_eq!(asked, 1, "the second question follows the answers to the first");
+    let pings = c.on_the_way(1, false).len();
+    assert_eq!(pings, 1, "the second check follows the replies to the first");
     c.deliver_all();
     assert_eq!(c.synced(3), 3);
 }
 
 /// Apache's learners answer no PING before UPTODATE. Only those are counted that they must answer.
 #[test]
-fn apaches_learners_are_asked_too() {
+fn apaches_learners_are_pinged_too() {
     let mut c = Cluster::new(THREE);
     c.strangers.extend([1, 2]);
     for id in 1..=3 {

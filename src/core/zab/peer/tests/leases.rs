@@ -19,7 +19,7 @@ impl Cluster {
 
     /// The last grant since the last call.
     fn granted(&mut self, at: i64) -> Option<(Instant, Grantor)> {
-        std::mem::take(&mut self.server(at).answers).into_iter().rev().find_map(|answer| match answer {
+        std::mem::take(&mut self.server(at).ordering_replies).into_iter().rev().find_map(|answer| match answer {
             OrderingReply::Lease(grant) => Some((grant.request.at, grant.grantor)),
             _ => None,
         })
@@ -95,7 +95,7 @@ fn grants_show_a_lag_until_the_link_has_caught_up() {
         c.renew(4, session);
         let token = c.server(4).early_grants.pop().unwrap();
         c.event(4, Event::LeaseGranted(token));
-        matches!(c.server(4).answers.last(), Some(OrderingReply::Lease(grant)) if grant.is_lagging)
+        matches!(c.server(4).ordering_replies.last(), Some(OrderingReply::Lease(grant)) if grant.is_lagging)
     };
     assert!(!is_lagging(&mut c));
     c.cut.insert((3, 4));
@@ -232,7 +232,7 @@ fn earlier_releases_get_no_touches_in_a_request() {
 
 #[test]
 fn a_connection_learns_of_a_shorter_first_timeout() {
-    for (timeout_ms, revalidated_ms, is_told) in
+    for (timeout_ms, revalidated_ms, is_reported) in
         [(40_000, Some(30_000), true), (40_000, None, false), (20_000, None, false)]
     {
         let mut c = Cluster { revalidated_ms, ..Cluster::three() };
@@ -242,8 +242,8 @@ fn a_connection_learns_of_a_shorter_first_timeout() {
         let password = session::password(session).to_vec();
         c.event(at, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms, password }));
         c.deliver_all();
-        let first = c.servers[&at].answers.first();
-        assert_eq!(matches!(first, Some(OrderingReply::FirstTimeout(CNXN, 30_000))), is_told, "{first:?}");
+        let first = c.servers[&at].ordering_replies.first();
+        assert_eq!(matches!(first, Some(OrderingReply::FirstTimeout(CNXN, 30_000))), is_reported, "{first:?}");
     }
 }
 

@@ -27,9 +27,10 @@ fn three_that_serve_alone() -> Cluster {
 
 /// Takes the answers that needed no transaction, and returns their effects on sessions.
 fn replied(c: &mut Cluster, at: i64) -> Vec<SessionChange> {
-    let answers = std::mem::take(&mut c.server(at).answers);
-    let results =
-        answers.iter().filter_map(|answer| if let OrderingReply::Replied(_, it) = answer { Some(it) } else { None });
+    let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
+    let results = ordering_replies
+        .iter()
+        .filter_map(|answer| if let OrderingReply::Replied(_, it) = answer { Some(it) } else { None });
     results.flat_map(|results| results.iter()).map(|result| *result.session).collect()
 }
 
@@ -49,7 +50,7 @@ fn attach(c: &mut Cluster, at: i64, session: SessionId) -> bool {
     let password = crate::session::password(session).to_vec();
     c.event(at, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 6_000, password }));
     c.deliver_all();
-    match std::mem::take(&mut c.server(at).answers)[..] {
+    match std::mem::take(&mut c.server(at).ordering_replies)[..] {
         [OrderingReply::Attached { cnxn: CNXN, session: attached }] => attached == Some(session),
         ref other => panic!("{other:?}"),
     }
@@ -127,16 +128,16 @@ fn a_local_session_ends_with_its_client_or_its_time() {
         let closed = open_local(&mut c, at);
         let quiet = open_local(&mut c, at);
         let before = c.servers[&2].disk.log.len();
-        c.ask(at, closed, 9, OpCode::CloseSession, &[]);
+        c.submit(at, closed, 9, OpCode::CloseSession, &[]);
         let outcomes = replied(&mut c, at).into_iter().chain(c.server(at).closed.drain(..));
         assert_eq!(outcomes.collect::<Vec<_>>(), [SessionChange::Closed(closed, EndedBy::Client)], "at {at}");
         assert!(!attach(&mut c, at, closed));
         c.run(20);
         assert!(
-            c.server(at).answers.iter().any(|answer| matches!(answer, OrderingReply::Ended(CNXN))),
+            c.server(at).ordering_replies.iter().any(|answer| matches!(answer, OrderingReply::Ended(CNXN))),
             "{quiet} ran out"
         );
-        c.server(at).answers.clear();
+        c.server(at).ordering_replies.clear();
         assert!(!attach(&mut c, at, quiet));
         assert_eq!(c.servers[&2].disk.log.len(), before, "it was nobody else's business");
     }
@@ -157,17 +158,17 @@ fn a_server_without_a_leader_serves_read_only_clients() {
     assert_eq!(*mode, Mode::ReadOnly);
     assert!(tree.get("/a").is_some());
     assert!(c.servers[&1].peer().mode().is_none(), "no snapshot is made of it");
-    c.server(1).answers.clear();
+    c.server(1).ordering_replies.clear();
     let session = open_local(&mut c, 1);
     assert!(attach(&mut c, 1, session));
     let log = c.servers[&1].disk.log.len();
     let password = crate::session::password(global).to_vec();
     c.event(1, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session: global, timeout_ms: 6_000, password }));
     assert!(
-        matches!(c.server(1).answers.drain(..).as_slice(), [OrderingReply::SessionUnknown(CNXN)]),
+        matches!(c.server(1).ordering_replies.drain(..).as_slice(), [OrderingReply::SessionUnknown(CNXN)]),
         "who knows if it lives"
     );
-    c.ask(1, session, 7, OpCode::CloseSession, &[]);
+    c.submit(1, session, 7, OpCode::CloseSession, &[]);
     assert!(matches!(replied(&mut c, 1)[0], SessionChange::Closed(closed, _) if closed == session));
     c.start(2);
     c.run(4);

@@ -33,8 +33,8 @@ fn five() -> Cluster {
 #[track_caller]
 pub(super) fn master(c: &Cluster, id: i64) -> i64 {
     let masters: Vec<i64> = c.links.values().filter(|link| link.learner == id).map(|link| link.leader).collect();
-    let told = c.servers[&id].peer().master().map(|master| master.0);
-    assert_eq!(masters, told.into_iter().collect::<Vec<_>>());
+    let reported = c.servers[&id].peer().master().map(|master| master.0);
+    assert_eq!(masters, reported.into_iter().collect::<Vec<_>>());
     masters[0]
 }
 
@@ -138,20 +138,24 @@ fn a_sync_is_answered_after_earlier_commits() {
     let forward = Some(Box::new((session, 2, Bytes::from_static(b"\0\0\0\x01/"))));
     c.event(4, Event::Request(OrderingRequest::Sync { cnxn: CNXN, forward }));
     c.deliver_all();
-    assert!(c.servers[&4].answers.is_empty());
+    assert!(c.servers[&4].ordering_replies.is_empty());
     c.server(1).disk_stuck = false;
     c.server(2).disk_stuck = false;
     // Each step delivers one buffer to the observer. The transaction must never be missing when the answer is there.
     for _ in 0..100 {
         c.flush();
         c.deliver();
-        let synced = c.servers[&4].answers.iter().any(|answer| matches!(answer, OrderingReply::Synced(CNXN)));
+        let synced = c.servers[&4].ordering_replies.iter().any(|answer| matches!(answer, OrderingReply::Synced(CNXN)));
         let shown = c.servers[&4].serving.as_ref().unwrap().1.get("/under_way").is_some();
         assert!(!synced || shown);
     }
     c.deliver_all();
-    assert!(matches!(c.servers[&4].answers[..], [OrderingReply::Synced(CNXN)]), "{:?}", c.servers[&4].answers);
-    assert!(c.servers[&master].answers.is_empty(), "it is nobody else's");
+    assert!(
+        matches!(c.servers[&4].ordering_replies[..], [OrderingReply::Synced(CNXN)]),
+        "{:?}",
+        c.servers[&4].ordering_replies
+    );
+    assert!(c.servers[&master].ordering_replies.is_empty(), "it is nobody else's");
 }
 
 #[test]
@@ -162,7 +166,7 @@ fn a_session_moves_to_another_observer_and_stays_alive() {
         let password = crate::session::password(session).to_vec();
         c.event(at, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 30_000, password }));
         c.deliver_all();
-        match std::mem::take(&mut c.server(at).answers)[..] {
+        match std::mem::take(&mut c.server(at).ordering_replies)[..] {
             [OrderingReply::Attached { cnxn: CNXN, session }] => session,
             ref other => panic!("{other:?}"),
         }
@@ -190,9 +194,12 @@ fn a_session_moves_between_an_observer_and_its_master() {
         let password = crate::session::password(session).to_vec();
         c.event(at, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 30_000, password }));
         c.deliver_all();
-        let answers = std::mem::take(&mut c.server(at).answers);
-        assert!(matches!(answers[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(_) }]), "{at}: {answers:?}");
-        let closed = std::mem::take(&mut c.server(before).answers);
+        let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
+        assert!(
+            matches!(ordering_replies[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(_) }]),
+            "{at}: {ordering_replies:?}"
+        );
+        let closed = std::mem::take(&mut c.server(before).ordering_replies);
         assert!(matches!(closed[..], [OrderingReply::Moved(CNXN)]), "{closed:?}");
         c.create(at, session, 1, &format!("/by_{at}"));
         c.deliver_all();
@@ -210,14 +217,17 @@ fn a_client_of_an_observer_can_write_after_its_master_has_changed() {
     let password = crate::session::password(session).to_vec();
     c.event(at, Event::Request(OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 30_000, password }));
     c.deliver_all();
-    assert!(matches!(c.server(at).answers[..], [OrderingReply::Attached { session: Some(_), .. }]));
+    assert!(matches!(c.server(at).ordering_replies[..], [OrderingReply::Attached { session: Some(_), .. }]));
     c.kill(3);
     c.run(8);
     assert_eq!((c.leader(), master(&c, at)), (2, 1));
     c.create(at, session, 1, "/still_here");
     c.deliver_all();
     assert!(matches!(c.servers[&at].replies[..], [(1, Outcome::Created { .. })]), "{:?}", c.servers[&at].replies);
-    assert!(matches!(c.server(1).answers[..], [OrderingReply::Moved(CNXN)]), "the old connection has lost the session");
+    assert!(
+        matches!(c.server(1).ordering_replies[..], [OrderingReply::Moved(CNXN)]),
+        "the old connection has lost the session"
+    );
 }
 
 /// To the leader, a request of an observer looks like one of the master's own clients. Only the master can tell that
@@ -244,14 +254,20 @@ fn late_requests_of_an_observer_fail_after_the_session_has_moved_to_its_master()
         c.links.get_mut(&link).unwrap().up.extend(late);
         c.deliver_one(link, true);
         c.deliver_all();
-        let answers = std::mem::take(&mut c.server(master).answers);
-        assert!(matches!(answers[..], [OrderingReply::Attached { session: Some(_), .. }, ..]), "{answers:?}");
+        let ordering_replies = std::mem::take(&mut c.server(master).ordering_replies);
+        assert!(
+            matches!(ordering_replies[..], [OrderingReply::Attached { session: Some(_), .. }, ..]),
+            "{ordering_replies:?}"
+        );
         c.assert_everywhere("/late", false);
         // Apache's observers need a transaction for the request. The new connection must not take that for a result.
         let log = &c.servers[&4].disk.log;
         assert!(log.iter().any(|(_, payload)| LoggedTxn::decode(payload).unwrap().header.cxid == 1));
-        assert_eq!(matches!(answers[1..], [OrderingReply::Moved(CNXN)]), known, "{answers:?}");
-        assert!(matches!(c.servers[&4].answers[..], [OrderingReply::Moved(CNXN)]) && c.servers[&4].replies.is_empty());
+        assert_eq!(matches!(ordering_replies[1..], [OrderingReply::Moved(CNXN)]), known, "{ordering_replies:?}");
+        assert!(
+            matches!(c.servers[&4].ordering_replies[..], [OrderingReply::Moved(CNXN)])
+                && c.servers[&4].replies.is_empty()
+        );
         if known {
             attach(&mut c, master, session);
             c.deliver_all();
@@ -270,7 +286,7 @@ fn late_requests_of_an_observer_fail_after_the_session_has_moved_to_its_master()
     }
 }
 
-/// Requests over the old connection reach the leader after the question about the session, over the same link.
+/// Requests over the old connection reach the leader after the REVALIDATE of the session, over the same link.
 #[test]
 fn a_moving_session_belongs_to_its_new_connection_at_once() {
     let mut c = five();
@@ -280,11 +296,11 @@ fn a_moving_session_belongs_to_its_new_connection_at_once() {
     c.event(1, Event::Request(OrderingRequest::Attach { cnxn: other, session, timeout_ms: 30_000, password }));
     c.create(1, session, 1, "/late");
     c.deliver_all();
-    let answers = std::mem::take(&mut c.server(1).answers);
+    let ordering_replies = std::mem::take(&mut c.server(1).ordering_replies);
     let [OrderingReply::Close(CNXN), OrderingReply::Close(CNXN), OrderingReply::Attached { cnxn, session: Some(_) }] =
-        answers[..]
+        ordering_replies[..]
     else {
-        panic!("{answers:?}");
+        panic!("{ordering_replies:?}");
     };
     assert_eq!(cnxn, other);
     c.assert_everywhere("/late", false);

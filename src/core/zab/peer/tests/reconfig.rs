@@ -48,19 +48,19 @@ impl Cluster {
         joining: &str,
         leaving: &str,
     ) -> Option<Outcome<'static>> {
-        self.ask_to_reconfigure(at, session, xid, joining, leaving);
+        self.submit_change(at, session, xid, joining, leaving);
         self.deliver_all();
         self.reply(at, xid)
     }
 
-    fn ask_to_reconfigure(&mut self, at: i64, session: SessionId, xid: i32, joining: &str, leaving: &str) {
+    fn submit_change(&mut self, at: i64, session: SessionId, xid: i32, joining: &str, leaving: &str) {
         let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let request =
             ReconfigRequest { joining: text(joining), leaving: text(leaving), new_members: None, config_id: -1 };
-        self.ask_for(at, session, xid, &request, vec![Id::new("super", "")]);
+        self.submit_reconfig(at, session, xid, &request, vec![Id::new("super", "")]);
     }
 
-    /// Like `ask_to_reconfigure`, at the leader. The others answer its question, but do not have the proposal yet.
+    /// Like `submit_change`, at the leader. The others confirm its check, but do not have the proposal yet.
     pub(super) fn begin_to_reconfigure(
         &mut self,
         leader: i64,
@@ -69,7 +69,7 @@ impl Cluster {
         joining: &str,
         leaving: &str,
     ) {
-        self.ask_to_reconfigure(leader, session, xid, joining, leaving);
+        self.submit_change(leader, session, xid, joining, leaving);
         let links: Vec<LearnerLinkId> = self.links.keys().copied().collect();
         for up in [false, true] {
             for link in &links {
@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    fn ask_for(&mut self, at: i64, session: SessionId, xid: i32, request: &ReconfigRequest, ids: Vec<Id>) {
+    fn submit_reconfig(&mut self, at: i64, session: SessionId, xid: i32, request: &ReconfigRequest, ids: Vec<Id>) {
         let body: Bytes = {
             use crate::jute::Write as _;
             let mut body = Vec::new();
@@ -93,7 +93,7 @@ impl Cluster {
         };
         let op = WriteOp::decode(OpCode::Reconfig, &body);
         assert_eq!(op, WriteOp::Reconfig(Box::new(request.clone())), "the bytes say what was meant");
-        self.ask_as(at, session, ids, Request { xid, op: OpCode::Reconfig as i32, body: &body });
+        self.submit_as(at, session, ids, Request { xid, op: OpCode::Reconfig as i32, body: &body });
     }
 
     fn reply(&self, at: i64, xid: i32) -> Option<Outcome<'static>> {
@@ -153,7 +153,7 @@ fn three_become_five_and_three_others_under_load() {
         assert_eq!(c.modes().last(), Some(&(id, Some(Mode::Following))));
     }
     c.create(1, session, 1, "/before");
-    c.ask_to_reconfigure(1, session, 2, &format!("server.4={},server.5={}", line(4, P), line(5, P)), "");
+    c.submit_change(1, session, 2, &format!("server.4={},server.5={}", line(4, P), line(5, P)), "");
     c.create(1, session, 3, "/behind");
     c.deliver_all();
     assert_done(c.reply(1, 2));
@@ -239,7 +239,7 @@ fn a_change_needs_a_quorum_of_the_old_and_of_the_new() {
     let session = c.open_session(3);
     let change = format!("server.4={},server.5={}", line(4, P), line(5, P));
     c.create(3, session, 1, "/before");
-    c.ask_to_reconfigure(3, session, 2, &change, "1,2");
+    c.submit_change(3, session, 2, &change, "1,2");
     c.create(3, session, 3, "/behind");
     c.deliver_all();
     c.assert_everywhere("/before", true);
@@ -424,7 +424,7 @@ fn refused_changes_get_apaches_errors() {
     let mut xid = 0;
     let mut check = |c: &mut Cluster, request: ReconfigRequest, ids: Vec<Id>, code: ErrorCode| {
         xid += 1;
-        c.ask_for(1, session, xid, &request, ids);
+        c.submit_reconfig(1, session, xid, &request, ids);
         c.deliver_all();
         assert_eq!(c.reply(1, xid), Some(Outcome::Failed(code.code())), "{request:?}");
     };
@@ -446,7 +446,7 @@ fn refused_changes_get_apaches_errors() {
     let mut c = Cluster::three();
     c.run(2);
     let session = c.open_session(1);
-    c.ask_for(1, session, 1, &request("3"), supers());
+    c.submit_reconfig(1, session, 1, &request("3"), supers());
     c.deliver_all();
     assert_eq!(c.reply(1, 1), Some(Outcome::Failed(ErrorCode::ReconfigDisabled.code())));
 }

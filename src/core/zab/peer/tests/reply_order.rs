@@ -8,32 +8,32 @@ use crate::proto::txn::Txn;
 
 const SYNC: i32 = 2;
 
-/// A client of server `asker` writes, syncs, has a session looked up, and writes again, before a quorum commits all
+/// A client of server `requester` writes, syncs, has a session looked up, and writes again, before a quorum commits all
 /// of it at once. Returns the packets that the server receives then.
-fn heard(c: &mut Cluster, asker: i64) -> Vec<PacketKind> {
-    let [moving, session] = [(); 2].map(|()| c.open_session(asker));
+fn heard(c: &mut Cluster, requester: i64) -> Vec<PacketKind> {
+    let [moving, session] = [(); 2].map(|()| c.open_session(requester));
     let leader = c.leader();
     for id in 1..=3 {
         c.server(id).disk_stuck = true;
     }
-    c.create(asker, session, 1, "/before");
+    c.create(requester, session, 1, "/before");
     c.event(
-        asker,
+        requester,
         Event::Request(OrderingRequest::Sync { cnxn: CNXN, forward: Some(Box::new((session, SYNC, Bytes::new()))) }),
     );
     let password = session::password(moving).to_vec();
     c.event(
-        asker,
+        requester,
         Event::Request(OrderingRequest::Attach { cnxn: CNXN, session: moving, timeout_ms: 30_000, password }),
     );
-    c.create(asker, session, 3, "/behind");
+    c.create(requester, session, 3, "/behind");
     c.deliver_all();
-    let link = *c.links.iter().find(|(_, link)| link.learner == asker).expect("it learns").0;
+    let link = *c.links.iter().find(|(_, link)| link.learner == requester).expect("it learns").0;
     let master = c.links[&link].leader;
     c.server(2).disk_stuck = false;
     c.deliver_all();
     c.cut.insert((leader, master));
-    c.cut.insert((master, asker));
+    c.cut.insert((master, requester));
     c.server(leader).disk_stuck = false;
     c.deliver_all();
     if master != leader {
@@ -51,11 +51,11 @@ fn heard(c: &mut Cluster, asker: i64) -> Vec<PacketKind> {
         c.cut.remove(&(leader, master));
         c.deliver_all();
     }
-    let heard = c.on_the_way(asker, false).into_iter().map(|packet| packet.kind).collect();
+    let heard = c.on_the_way(requester, false).into_iter().map(|packet| packet.kind).collect();
     c.cut.clear();
     c.server(1).disk_stuck = false;
     c.deliver_all();
-    let replies: Vec<i32> = c.servers[&asker].replies.iter().map(|(xid, _)| *xid).collect();
+    let replies: Vec<i32> = c.servers[&requester].replies.iter().map(|(xid, _)| *xid).collect();
     assert_eq!(replies, [1, 3]);
     heard
 }
@@ -101,11 +101,11 @@ fn every_forwarded_request_leads_to_a_transaction() {
         c.send(1, link, Sent::Bytes(packet.into()));
     }
     c.deliver_all();
-    let asked = |(_, payload): &(Zxid, Bytes)| {
+    let request_of = |(_, payload): &(Zxid, Bytes)| {
         let header = LoggedTxn::decode(payload).unwrap().header;
         (header.session, header.cxid)
     };
-    let made: Vec<_> = c.servers[&1].disk.log[before..].iter().map(asked).collect();
+    let made: Vec<_> = c.servers[&1].disk.log[before..].iter().map(request_of).collect();
     assert_eq!(made, [(session, 5), (session, 0), (session, 6), (session, 7)]);
     let last = LoggedTxn::decode(&c.servers[&1].disk.log.last().unwrap().1).unwrap().txn;
     assert!(matches!(last, Txn::Error { .. }), "Apache's servers can read it: {last:?}");

@@ -18,21 +18,27 @@ fn a_session_moves_to_another_server_and_its_requests_there_count() {
     c.event(2, Event::Request(attach(session)));
     c.deliver_all();
     assert!(
-        matches!(c.servers[&2].answers[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(s) }] if s == session)
+        matches!(c.servers[&2].ordering_replies[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(s) }] if s == session)
     );
     c.create(2, session, 5, "/moved");
     c.create(1, session, 1, "/too_late");
     c.deliver_all();
     c.assert_everywhere("/moved", true);
     c.assert_everywhere("/too_late", false);
-    assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Moved(CNXN), ..]) && c.servers[&1].replies.is_empty());
-    // A late question about the session may have moved it. Its client can end it in spite of that.
-    c.ask(1, session, 2, OpCode::CloseSession, &[]);
+    assert!(
+        matches!(c.servers[&1].ordering_replies[..], [OrderingReply::Moved(CNXN), ..])
+            && c.servers[&1].replies.is_empty()
+    );
+    // A late REVALIDATE of the session may have moved it. Its client can end it in spite of that.
+    c.submit(1, session, 2, OpCode::CloseSession, &[]);
     c.deliver_all();
     assert!(!c.servers[&3].disk.state().sessions().contains_key(&session));
     c.event(2, Event::Request(attach(SessionId(0x77))));
     c.deliver_all();
-    assert!(matches!(c.servers[&2].answers.last(), Some(OrderingReply::Attached { cnxn: CNXN, session: None })));
+    assert!(matches!(
+        c.servers[&2].ordering_replies.last(),
+        Some(OrderingReply::Attached { cnxn: CNXN, session: None })
+    ));
 }
 
 #[test]
@@ -52,15 +58,18 @@ fn each_server_throttles_the_connects_of_its_own_clients() {
         let attach = || OrderingRequest::Attach { cnxn: CNXN, session, timeout_ms: 30_000, password: password.clone() };
         c.event(at, Event::Request(attach()));
         c.deliver_all();
-        let answers = std::mem::take(&mut c.server(at).answers);
-        assert!(matches!(answers[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(_) }]), "{at}: {answers:?}");
+        let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
+        assert!(
+            matches!(ordering_replies[..], [OrderingReply::Attached { cnxn: CNXN, session: Some(_) }]),
+            "{at}: {ordering_replies:?}"
+        );
         c.event(at, Event::Request(attach()));
         c.event(at, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 30_000, session: None }));
         c.deliver_all();
-        let answers = std::mem::take(&mut c.server(at).answers);
+        let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
         assert!(
-            matches!(answers[..], [OrderingReply::Throttled(CNXN), OrderingReply::Throttled(CNXN)]),
-            "{at}: {answers:?}"
+            matches!(ordering_replies[..], [OrderingReply::Throttled(CNXN), OrderingReply::Throttled(CNXN)]),
+            "{at}: {ordering_replies:?}"
         );
         assert_eq!(c.servers[&at].opened.len(), 1);
         c.create(at, session, 1, &format!("/by_{at}"));

@@ -104,9 +104,9 @@ fn point_10_a_ping_is_answered_even_without_sessions_to_report() {
     c.run(2);
     c.cut.insert((1, 3));
     c.run(5);
-    let answers = c.on_the_way(1, true);
-    assert!(!answers.is_empty());
-    for answer in answers {
+    let ordering_replies = c.on_the_way(1, true);
+    assert!(!ordering_replies.is_empty());
+    for answer in ordering_replies {
         assert_eq!((answer.kind, answer.data.as_deref()), (PacketKind::Ping, Some(&[][..])));
     }
     // The answers were in time: no link was closed.

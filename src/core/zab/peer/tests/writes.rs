@@ -207,10 +207,10 @@ fn a_sync_is_answered_after_pending_writes() {
         Event::Request(OrderingRequest::Sync { cnxn: CNXN, forward: Some(Box::new((session, 2, Bytes::new()))) }),
     );
     c.deliver_all();
-    assert!(c.servers[&1].answers.is_empty(), "the write before it is not committed");
+    assert!(c.servers[&1].ordering_replies.is_empty(), "the write before it is not committed");
     c.server(2).disk_stuck = false;
     c.deliver_all();
-    assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Synced(CNXN)]));
+    assert!(matches!(c.servers[&1].ordering_replies[..], [OrderingReply::Synced(CNXN)]));
     c.assert_everywhere("/a", true);
 }
 
@@ -238,11 +238,11 @@ fn transactions_too_large_for_learners_are_not_proposed() {
     }
     MultiHeader::END.encode(&mut parts);
     let own = c.open_session(3);
-    c.ask(3, own, 1, OpCode::Multi, &parts);
+    c.submit(3, own, 1, OpCode::Multi, &parts);
     c.deliver_all();
     let refused = Outcome::Failed(crate::proto::ErrorCode::MarshallingError.code());
     assert_eq!(c.servers[&3].replies.last(), Some(&(1, refused)));
-    c.ask(1, session, 500, OpCode::CloseSession, &[]);
+    c.submit(1, session, 500, OpCode::CloseSession, &[]);
     c.deliver_all();
     for number in [0, 499] {
         c.assert_everywhere(&format!("/ephemeral-{number}"), false);

@@ -35,7 +35,7 @@ fn with_masters(is_shared: bool) -> Cluster {
     panic!("masters are random");
 }
 
-fn shake_hands(c: &mut Cluster, at: i64, cnxn: CnxnId, session: SessionId, timeout_ms: i32) {
+fn handshake(c: &mut Cluster, at: i64, cnxn: CnxnId, session: SessionId, timeout_ms: i32) {
     let password = session::password(session).to_vec();
     c.event(at, Event::Request(OrderingRequest::Attach { cnxn, session, timeout_ms, password }));
 }
@@ -43,15 +43,15 @@ fn shake_hands(c: &mut Cluster, at: i64, cnxn: CnxnId, session: SessionId, timeo
 /// The client continues its session at this server. Its old connection stays open.
 #[track_caller]
 fn move_to(c: &mut Cluster, at: i64, session: SessionId) {
-    shake_hands(c, at, CNXN, session, 30_000);
+    handshake(c, at, CNXN, session, 30_000);
     c.deliver_all();
-    let answers = std::mem::take(&mut c.server(at).answers);
-    assert!(matches!(answers[..], [OrderingReply::Attached { session: Some(_), .. }]), "{answers:?}");
+    let ordering_replies = std::mem::take(&mut c.server(at).ordering_replies);
+    assert!(matches!(ordering_replies[..], [OrderingReply::Attached { session: Some(_), .. }]), "{ordering_replies:?}");
 }
 
 /// Whether the connection has lost its session.
 fn is_closed(c: &Cluster, at: i64) -> bool {
-    c.servers[&at].answers.iter().any(|it| {
+    c.servers[&at].ordering_replies.iter().any(|it| {
         matches!(it, OrderingReply::Close(CNXN) | OrderingReply::Undecided(CNXN) | OrderingReply::Moved(CNXN))
     })
 }
@@ -186,7 +186,7 @@ fn a_delayed_fence_does_not_take_back_a_session_that_has_moved_on() {
         let mut c = with_masters(is_shared);
         let session = c.open_session(3);
         let master = master(&c, 4);
-        shake_hands(&mut c, 4, CNXN, session, 30_000);
+        handshake(&mut c, 4, CNXN, session, 30_000);
         let link = *c.links.iter().find(|(_, link)| link.learner == 4).unwrap().0;
         while c.deliver_one(link, true) {}
         c.cut.insert((4, master));
@@ -233,15 +233,15 @@ fn a_connection_that_acquires_its_session_again_sees_an_earlier_move() {
 fn a_handshake_whose_fence_is_lost_with_the_leader_starts_again() {
     let mut c = three();
     let session = c.open_session(2);
-    shake_hands(&mut c, 1, CNXN, session, 30_000);
+    handshake(&mut c, 1, CNXN, session, 30_000);
     while !c.on_the_way(1, true).iter().any(|packet| packet.kind == PacketKind::Writes) {
         let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
         assert!(c.deliver_one(link, false) || c.deliver_one(link, true));
     }
     c.kill(3);
-    assert!(c.servers[&1].answers.is_empty());
+    assert!(c.servers[&1].ordering_replies.is_empty());
     settle(&mut c);
-    assert!(matches!(c.servers[&1].answers[..], [OrderingReply::Attached { session: Some(_), .. }]));
+    assert!(matches!(c.servers[&1].ordering_replies[..], [OrderingReply::Attached { session: Some(_), .. }]));
     assert_moved(&mut c, session, 2, 1);
 }
 
@@ -255,11 +255,11 @@ fn a_reconnect_hears_of_its_session_without_a_flush() {
         }
         c.create(2, session, 1, "/a");
         c.deliver_all();
-        shake_hands(&mut c, at, CNXN, session, 30_000);
+        handshake(&mut c, at, CNXN, session, 30_000);
         c.deliver_all();
-        assert_eq!((c.servers[&at].revalidated, c.servers[&at].answers.len()), (1, 0), "server {at}");
+        assert_eq!((c.servers[&at].revalidated, c.servers[&at].ordering_replies.len()), (1, 0), "server {at}");
         // The next leader would not know a longer timeout.
-        shake_hands(&mut c, at, CNXN, session, 40_000);
+        handshake(&mut c, at, CNXN, session, 40_000);
         c.deliver_all();
         assert_eq!(c.servers[&at].revalidated, 1, "server {at}");
     }
@@ -271,7 +271,7 @@ fn a_move_does_not_close_the_old_connection_at_another_server() {
         let mut c = three();
         let session = c.open_session(old);
         move_to(&mut c, new, session);
-        assert!(matches!(c.servers[&old].answers[..], [OrderingReply::Moved(CNXN)]), "{old} to {new}");
+        assert!(matches!(c.servers[&old].ordering_replies[..], [OrderingReply::Moved(CNXN)]), "{old} to {new}");
     }
 }
 
@@ -285,12 +285,15 @@ fn a_leader_that_is_cut_off_reports_no_expired_session() {
         }
         c.run(2);
         c.cut.insert((2, 3));
-        shake_hands(&mut c, at, CNXN, SessionId(77), 30_000);
+        handshake(&mut c, at, CNXN, SessionId(77), 30_000);
         c.deliver_all();
-        assert_eq!(c.servers[&at].answers.len(), 0, "server {at}");
+        assert_eq!(c.servers[&at].ordering_replies.len(), 0, "server {at}");
         c.cut.clear();
         c.deliver_all();
-        assert!(matches!(c.servers[&at].answers[..], [OrderingReply::Attached { session: None, .. }]), "server {at}");
+        assert!(
+            matches!(c.servers[&at].ordering_replies[..], [OrderingReply::Attached { session: None, .. }]),
+            "server {at}"
+        );
     }
 }
 
@@ -335,7 +338,7 @@ fn a_kept_session_keeps_its_timeout_under_the_next_leader() {
     c.event(1, Event::Request(OrderingRequest::OpenSession { cnxn: CNXN, timeout_ms: 4_000, session: None }));
     c.deliver_all();
     let session = c.servers[&1].opened[0];
-    shake_hands(&mut c, 1, CnxnId { slot: 8, ..CNXN }, session, 40_000);
+    handshake(&mut c, 1, CnxnId { slot: 8, ..CNXN }, session, 40_000);
     c.run(4);
     c.kill(3);
     settle(&mut c);
@@ -388,7 +391,7 @@ fn no_write_overtakes_a_request_that_apaches_leader_does_not_know() {
         let mut body = Vec::new();
         body.put_string("/before");
         body.put_int(100);
-        c.ask(1, session, 2, OpCode::DeleteTree, &body);
+        c.submit(1, session, 2, OpCode::DeleteTree, &body);
         c.create(1, session, 3, "/behind");
         c.deliver_all();
         assert!(is_closed(&c, 1));
@@ -429,9 +432,10 @@ fn a_local_session_continues_after_a_write_of_its_closed_connection() {
     c.cut.clear();
     c.event(1, Event::Request(OrderingRequest::Disconnected(CNXN)));
     hang_up_on(&mut c, 1);
-    shake_hands(&mut c, 1, CnxnId { slot: 8, ..CNXN }, session, 30_000);
+    handshake(&mut c, 1, CnxnId { slot: 8, ..CNXN }, session, 30_000);
     c.deliver_all();
-    let is_attached = |c: &Cluster| c.servers[&1].answers.iter().any(|it| matches!(it, OrderingReply::Attached { .. }));
+    let is_attached =
+        |c: &Cluster| c.servers[&1].ordering_replies.iter().any(|it| matches!(it, OrderingReply::Attached { .. }));
     assert!(!is_attached(&c), "the client could use the xid again");
     for id in [2, 3] {
         c.server(id).disk_stuck = false;
@@ -449,8 +453,8 @@ fn a_handshake_at_apaches_follower_waits_for_its_fence() {
     c.server(2).disk_stuck = true;
     c.cut.insert((3, 1));
     let link = *c.links.iter().find(|(_, link)| link.learner == 1).unwrap().0;
-    let asked = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
-    c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), asked.encode())));
+    let revalidation = Revalidation { session, timeout_ms: 30_000, sends_fence: false };
+    c.event(3, Event::Packet(link, Packet::with(PacketKind::Revalidate, Zxid(-1), revalidation.encode())));
     let is_answered = |c: &Cluster| c.on_the_way(1, false).iter().any(|it| it.kind == PacketKind::Revalidate);
     c.run(4);
     assert!(!is_answered(&c));
@@ -465,7 +469,7 @@ fn a_repeated_handshake_does_not_take_back_a_session_that_has_moved_on() {
     for moves_on in [false, true] {
         let mut c = three();
         let session = c.open_session(3);
-        shake_hands(&mut c, 1, CNXN, session, 30_000);
+        handshake(&mut c, 1, CNXN, session, 30_000);
         // The leader says that the session exists, and never gets the request for the fence.
         while c.servers[&1].revalidated == 0 {
             c.deliver();
@@ -477,6 +481,6 @@ fn a_repeated_handshake_does_not_take_back_a_session_that_has_moved_on() {
         c.kill(3);
         c.cut.clear();
         settle(&mut c);
-        assert_eq!(is_closed(&c, 1), moves_on, "{:?}", c.servers[&1].answers);
+        assert_eq!(is_closed(&c, 1), moves_on, "{:?}", c.servers[&1].ordering_replies);
     }
 }
