@@ -382,59 +382,39 @@ impl Elections {
         inputs: &mut VecDeque<Input>,
         actions: &mut Vec<Action>,
     ) {
-        let event = match effect {
-            links::Effect::Dial { peer, addresses } => {
-                actions.push(Action::Dial(peer, addresses));
-                return;
-            }
-            links::Effect::Write { link, bytes } => {
-                actions.push(Action::Write(link, bytes));
-                return;
-            }
-            links::Effect::Close { link } => {
-                actions.push(Action::Close(link));
-                return;
-            }
+        match effect {
+            links::Effect::Dial { peer, addresses } => actions.push(Action::Dial(peer, addresses)),
+            links::Effect::Write { link, bytes } => actions.push(Action::Write(link, bytes)),
+            links::Effect::Close { link } => actions.push(Action::Close(link)),
             links::Effect::Up(peer) => {
                 // A leader does not speak first. A looking peer could join it, and the vote with the epoch of that
                 // peer's data could be lost with the connection.
                 if self.election.state() != ServerState::Leading {
                     self.announce_features(peer, inputs);
                 }
-                election::Event::LinkUp(peer)
+                inputs.push_back(Input::Election(election::Event::LinkUp(peer)));
             }
-            links::Effect::ReceivedGrant(token) => {
-                actions.push(Action::Report(Report::LeaseGranted(token)));
-                return;
-            }
+            links::Effect::ReceivedGrant(token) => actions.push(Action::Report(Report::LeaseGranted(token))),
             links::Effect::ReceivedStanding(from, standing) => {
                 inputs.push_back(Input::Guard(guard::Event::Received(from, standing)));
-                return;
             }
-            links::Effect::ReceivedHeartbeat(from, _) if self.guard.as_ref().is_some_and(|it| it.is_foreign(from)) => {
-                return;
-            }
-            links::Effect::Refused(peer) => election::Event::Refused(peer),
-            links::Effect::Received { .. } if self.is_hung_leader(now) => return,
+            links::Effect::ReceivedHeartbeat(from, _) if self.guard.as_ref().is_some_and(|it| it.is_foreign(from)) => {}
+            links::Effect::Refused(peer) => inputs.push_back(Input::Election(election::Event::Refused(peer))),
+            links::Effect::Received { .. } if self.is_hung_leader(now) => {}
             // After a pause of the process, its replacement may be known before the ordering shard has run again.
             links::Effect::ReceivedHeartbeat(_, it)
-                if self.is_hung_leader(now) && it.kind != HeartbeatKind::Replace =>
-            {
-                return;
-            }
+                if self.is_hung_leader(now) && it.kind != HeartbeatKind::Replace => {}
             links::Effect::ReceivedHeartbeat(from, heartbeat) => {
                 inputs.push_back(Input::Detector(detector::Event::Received(from, heartbeat)));
-                return;
             }
             links::Effect::Received { from, notification } => {
                 let is_learner = matches!(notification.state, ServerState::Following | ServerState::Observing);
                 if is_learner && self.election.state() == ServerState::Leading {
                     self.announce_features(from, inputs);
                 }
-                election::Event::Received { from, notification }
+                inputs.push_back(Input::Election(election::Event::Received { from, notification }));
             }
-        };
-        inputs.push_back(Input::Election(event));
+        }
     }
 
     /// Sends the result of the election, because only a notification can announce the detector and the guard.
