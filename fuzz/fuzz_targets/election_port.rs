@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use libfuzzer_sys::fuzz_target;
-use ringkeeper_core::node::elections::{Action, Elections, Event, Incoming, Settings};
+use ringkeeper_core::node::elections::{Action, Elections, Event, FrameDecoder, Settings};
 use ringkeeper_core::types::{Instant, ServerId, Zxid};
 use ringkeeper_core::zab::election::{self, Timing};
 use ringkeeper_core::zab::links::{self, ElectionLinkId};
@@ -44,7 +44,7 @@ struct Port {
     elections: Elections,
     now: Instant,
     next_link: u64,
-    connections: BTreeMap<ElectionLinkId, Incoming>,
+    connections: BTreeMap<ElectionLinkId, FrameDecoder>,
 }
 
 impl Port {
@@ -78,7 +78,7 @@ impl Port {
     fn new_link(&mut self, is_accepted: bool) -> ElectionLinkId {
         let link = ElectionLinkId(self.next_link);
         self.next_link += 1;
-        self.connections.insert(link, Incoming::new(is_accepted));
+        self.connections.insert(link, FrameDecoder::new(is_accepted));
         link
     }
 

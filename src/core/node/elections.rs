@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The driver passes each [`Event`], carries out the [`Action`]s in order, and passes [`Event::Timer`] at
-//! [`Elections::wake_at`]. [`Incoming`] decodes received bytes into events.
+//! [`Elections::wake_at`]. [`FrameDecoder`] decodes received bytes into events.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -435,17 +435,17 @@ pub fn addresses(me: &Member, all_interfaces: bool) -> BTreeSet<HostPort> {
 
 /// Received bytes of an election connection that are not decoded yet.
 #[derive(Default, Debug)]
-pub struct Incoming {
+pub struct FrameDecoder {
     /// The driver appends received bytes here.
     pub bytes: BytesMut,
     /// Whether the other end has not sent its hello yet.
     expects_hello: bool,
 }
 
-impl Incoming {
+impl FrameDecoder {
     /// `is_accepted`: the other end has opened the connection.
-    pub fn new(is_accepted: bool) -> Incoming {
-        Incoming { bytes: BytesMut::new(), expects_hello: is_accepted }
+    pub fn new(is_accepted: bool) -> FrameDecoder {
+        FrameDecoder { bytes: BytesMut::new(), expects_hello: is_accepted }
     }
 
     /// The next complete message. An error says why the bytes are invalid.

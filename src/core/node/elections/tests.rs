@@ -15,7 +15,7 @@ const STEP_MS: u64 = 5;
 struct Server {
     elections: Elections,
     /// The other end and the received bytes of each connection.
-    links: BTreeMap<ElectionLinkId, (i64, Incoming)>,
+    links: BTreeMap<ElectionLinkId, (i64, FrameDecoder)>,
     is_paused: bool,
     is_hung: bool,
     /// Whether the leader replies on this learner's link.
@@ -180,8 +180,8 @@ impl Ensemble {
     fn connect(&mut self, from: i64, to: i64) {
         self.links += 1;
         let link = ElectionLinkId(self.links);
-        self.server(from).links.insert(link, (to, Incoming::new(false)));
-        self.server(to).links.insert(link, (from, Incoming::new(true)));
+        self.server(from).links.insert(link, (to, FrameDecoder::new(false)));
+        self.server(to).links.insert(link, (from, FrameDecoder::new(true)));
         self.handle(to, Event::Port(links::Event::Accepted { link }));
         self.handle(from, Event::Port(links::Event::Dialled { peer: ServerId(to), link }));
     }

@@ -120,7 +120,7 @@ impl Peer {
         self.integrity.become_authoritative();
         self.backoff.leader_found();
         self.output.effects.extend(replica.take_backlog().map(Effect::Backfill));
-        let PromotedState { mut data_tree, missed, answers: replies, requests, local: kept, owners, timeouts_ms } =
+        let PromotedState { mut data_tree, missed, replies, requests, local: kept, owners, timeouts_ms } =
             replica.lead();
         self.output.effects.extend(missed.map(Box::new).map(Effect::Publish));
         self.output.replies.extend(replies);

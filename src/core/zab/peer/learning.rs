@@ -260,7 +260,7 @@ impl Peer {
             replica.close_undecided(&proposed);
         }
         replica.link_changed(*master != learner.leader(), is_same_leadership && replica.follows_apache());
-        replica.ask_again(&proposed);
+        replica.resend_requests(&proposed);
         replica.set_config(&self.view.current().to_string(), Zxid(self.view.current().version()));
         let mode = if learner.is_observer() { Mode::Observing } else { Mode::Following };
         self.output.effects.push(Effect::Serve(mode, replica.tree().clone(), learner.epoch()));

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use futures_lite::{AsyncRead, AsyncWrite, AsyncWriteExt as _, future};
-use ringkeeper_core::node::elections::{self, Action, Elections, Event, Incoming, Report, Settings};
+use ringkeeper_core::node::elections::{self, Action, Elections, Event, FrameDecoder, Report, Settings};
 use ringkeeper_core::node::moving_port::MovingPort;
 use ringkeeper_core::planted::{self, Bug};
 use ringkeeper_core::proto::election::Hello;
@@ -457,7 +457,7 @@ impl PortOwner for ElectionDriver {
 /// Buffers between a socket and the state machines.
 #[derive(Default)]
 struct ElectionBuffers {
-    input: Incoming,
+    input: FrameDecoder,
     /// Shared by all connections.
     inbox: Rc<RefCell<Vec<u8>>>,
     output: Vec<u8>,
@@ -473,7 +473,7 @@ impl ElectionBuffers {
         mut stream: Stream,
         dialled: Option<Vec<HostPort>>,
     ) -> io::Result<()> {
-        let input = Incoming::new(dialled.is_none());
+        let input = FrameDecoder::new(dialled.is_none());
         let inbox = Rc::clone(&driver.inbox);
         let mut buffers = ElectionBuffers { input, inbox, ..ElectionBuffers::default() };
         let begun = match dialled {
