@@ -236,7 +236,9 @@ mod tests {
         }));
         // The client is busy with its body while the server closes, so its next write fails.
         let body = (0..).map(|number| {
-            if let Some(server) = server.take_if(|_| number == 50) {
+            if number == 50
+                && let Some(server) = server.take()
+            {
                 head_sent.send(()).unwrap();
                 server.join().unwrap();
             }

@@ -28,8 +28,8 @@ impl DataDirs {
         let is_log = |name: &str| name.starts_with(SEGMENT) || name.starts_with(APACHE_LOG) && name != APACHE_BLOCKER;
         let mut entries = fs::read_dir(&snapshots).into_iter().flatten().flatten();
         let has_log = entries.any(|entry| is_log(&entry.file_name().to_string_lossy()));
-        let noted = recorded_log_dir(&snapshots).filter(|_| !has_log);
-        DataDirs { log: log.map(version_dir).or(noted).unwrap_or_else(|| snapshots.clone()), snapshots }
+        let recorded = if has_log { None } else { recorded_log_dir(&snapshots) };
+        DataDirs { log: log.map(version_dir).or(recorded).unwrap_or_else(|| snapshots.clone()), snapshots }
     }
 }
 

@@ -156,7 +156,9 @@ fn read_file(
             continue;
         }
         let mut parsed = serde_json::from_str::<Event>(line);
-        parsed.iter_mut().for_each(&redact);
+        if let Ok(event) = &mut parsed {
+            redact(event);
+        }
         match parsed {
             Ok(event) if !filter.matches(&event) => {}
             Ok(event) => {

@@ -143,7 +143,8 @@ fn inspect_once(dirs: &DataDirs, options: &Options, watch: &mut Watch<'_>) -> Re
     let mut sources = Sources::find(dirs)?;
     let attempt = load::load(dirs, &mut sources, options, watch)?;
     let evidence = records.evidence(dirs, &sources, &attempt.state)?;
-    let verdict = Verdict::of(dirs, &sources, &attempt, &evidence, marked.filter(|_| sources.has_marker()))?;
+    let marked = if sources.has_marker() { marked } else { None };
+    let verdict = Verdict::of(dirs, &sources, &attempt, &evidence, marked)?;
     let load::Attempt { state, refusal, failure, skipped } = attempt;
     let fault = refusal.or(failure);
     Ok(Plan { state, verdict, fault, skipped, sources, evidence, dirs: dirs.clone(), options: *options })

@@ -297,7 +297,9 @@ pub(crate) fn load_newest(
     let is_early = |zxid: Zxid| until.is_none_or(|until| zxid <= until);
     let mut at = files.partition_point(|file| !is_early(file.zxid));
     let mut tried = 0;
-    while let Some(file) = files.get(at).filter(|_| tried < CANDIDATES_MAX) {
+    while tried < CANDIDATES_MAX
+        && let Some(file) = files.get(at)
+    {
         let loaded = match looks_whole(file).map_err(StorageError::io("open", &file.path)) {
             Ok(Some(why)) => {
                 info!("Invalid snapshot {}. {why}", file.path.display());

@@ -164,8 +164,8 @@ impl Timeline {
             }
         }
         // No log has the time of a restored or received state, but it is older than its file.
-        for file in self.snapshots().filter(|_| !logs.is_empty()) {
-            if Some(file.zxid) > last && file.zxid < next.unwrap_or(END) {
+        for file in self.snapshots() {
+            if !logs.is_empty() && Some(file.zxid) > last && file.zxid < next.unwrap_or(END) {
                 match files::modified_ms(&file.path) {
                     Some(written) if written + FILE_CLOCK_LAG_MS <= ms => last = Some(file.zxid),
                     _ if file.zxid.counter() > 0 => next = Some(file.zxid),

@@ -78,8 +78,11 @@ pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outc
         tasks.run_on(io, writer, |session| close(&clients[session]))
     });
     let faults = ended.err().map(faults_of).unwrap_or_default();
-    let outcome = Outcome::new(vec![phase], faults, prepare_ns, now_ns() - clean_up_start_ns);
-    Ok(Outcome { backlog: outcome.backlog.filter(|_| is_measured), ..outcome })
+    let mut outcome = Outcome::new(vec![phase], faults, prepare_ns, now_ns() - clean_up_start_ns);
+    if !is_measured {
+        outcome.backlog = None;
+    }
+    Ok(outcome)
 }
 
 async fn close(client: &Client) -> Result<(), Failure> {

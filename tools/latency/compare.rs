@@ -35,7 +35,8 @@ impl Row {
 }
 
 pub fn run(options: &CompareOptions) -> Result<Comparison, String> {
-    let [(first_name, first), (second_name, second)] = [read(&options.first)?, read(&options.second)?];
+    let (first_name, first) = read(&options.first)?;
+    let (second_name, second) = read(&options.second)?;
     let rows = rows([&first, &second]);
     let mut lines = match [describe(&first), describe(&second)] {
         [one, other] if one == other => vec![one],
@@ -46,7 +47,9 @@ pub fn run(options: &CompareOptions) -> Result<Comparison, String> {
     for (name, run) in [(&first_name, &first), (&second_name, &second)] {
         let interrupted = run.interrupted.then(|| "interrupted".to_owned());
         let facts: Vec<String> = run.server_versions.iter().chain(&run.date).cloned().chain(interrupted).collect();
-        lines.extend((!facts.is_empty()).then(|| format!("{name}: {}", facts.join(", "))));
+        if !facts.is_empty() {
+            lines.push(format!("{name}: {}", facts.join(", ")));
+        }
     }
     let width = first_name.chars().count().max(second_name.chars().count()).max(12) + 2;
     let line = |name: &str, [one, other]: [&str; 2], change: &str| {

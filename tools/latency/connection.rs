@@ -99,7 +99,10 @@ impl<R> Connection<R> {
     /// memory back.
     pub fn flush(&mut self, now_ns: u64, spare: &mut Vec<u8>) -> usize {
         let Traffic { unsent, unsent_at, write_error, .. } = &mut self.traffic;
-        let (Some(stream), false) = (&mut self.stream, unsent.is_empty()) else { return 0 };
+        let Some(stream) = &mut self.stream else { return 0 };
+        if unsent.is_empty() {
+            return 0;
+        }
         let before = *unsent_at;
         while *unsent_at < unsent.len() && write_error.is_none() {
             match stream.write(&unsent[*unsent_at..]) {

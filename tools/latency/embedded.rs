@@ -81,7 +81,10 @@ impl LogCounters {
     /// `None` without flushes, and after an election or a reset of the metrics.
     fn writes_per_flush_since(&self, before: &LogCounters) -> Option<f64> {
         let is_same_epoch = self.zxid >> 32 == before.zxid >> 32;
-        let writes = self.zxid.checked_sub(before.zxid).filter(|_| is_same_epoch)?;
+        if !is_same_epoch {
+            return None;
+        }
+        let writes = self.zxid.checked_sub(before.zxid)?;
         let flushes = self.flushes.checked_sub(before.flushes).filter(|flushes| *flushes > 0)?;
         Some(writes as f64 / flushes as f64)
     }

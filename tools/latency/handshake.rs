@@ -71,7 +71,10 @@ impl SessionHandshake {
 
     fn on_session(&mut self, payload: &[u8]) -> io::Result<Next> {
         let response = ConnectResponse::decode(payload).map_err(|error| invalid(&format!("handshake: {error}")))?;
-        match self.login.clone().filter(|_| !is_refusal(&response)) {
+        if is_refusal(&response) {
+            return Ok(Next::Over(response));
+        }
+        match self.login.clone() {
             None => Ok(Next::Over(response)),
             Some(login) => {
                 let (exchange, token) = Exchange::begin(&login, &self.host).map_err(|why| self.refused(&why))?;

@@ -153,7 +153,9 @@ fn finish(
         Results::Sweep(sweep) => print_line(report::sweep_text(sweep, units).trim_end()),
         Results::Run(run) => print_line(report::text(run, units).trim_end()),
     }
-    if let (Results::Run(run), Some(outcome)) = (&results, outcome) {
+    if let Results::Run(run) = &results
+        && let Some(outcome) = outcome
+    {
         written = written
             .and(write(reporting.hgrm.as_deref(), || report::hgrm(&outcome.summary.total())))
             .and(write(reporting.timeseries.as_deref(), || report::timeseries(run)));

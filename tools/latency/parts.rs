@@ -97,7 +97,10 @@ impl Parts<'_> {
         let keys = self.options.keys();
         pipeline.recorder = Recorder::idle(Arc::clone(&live));
         let _progress = Progress::of_bulk("making the keys", live, self.replicas().into());
-        for replica in (0..self.replicas()).take_while(|_| !interrupt::is_requested()) {
+        for replica in 0..self.replicas() {
+            if interrupt::is_requested() {
+                break;
+            }
             let parent = self.paths.below(replica, "");
             // The levels that this replica does not share with the one before it.
             let new_levels = if replica == 0 {

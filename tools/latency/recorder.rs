@@ -245,7 +245,9 @@ impl Summary {
         }
         self.lag += &recorder.lag;
         self.completed += recorder.completed;
-        if let (Some(opened), Some(closed)) = (recorder.opened, recorder.closed) {
+        if let Some(opened) = recorder.opened
+            && let Some(closed) = recorder.closed
+        {
             self.cpu_ns += closed.cpu_ns - opened.cpu_ns;
             self.wire.sent_bytes += closed.wire.sent_bytes - opened.wire.sent_bytes;
             self.wire.received_bytes += closed.wire.received_bytes - opened.wire.received_bytes;

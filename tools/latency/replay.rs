@@ -215,7 +215,9 @@ impl Replay<'_> {
         pipeline.send_to_all(Request::Sync, 1, None)?;
         let mut walk = tree.walk();
         let mut znodes = 0;
-        while let Some((path, znode)) = walk.next().filter(|_| goes_on()) {
+        while let Some((path, znode)) = walk.next()
+            && goes_on()
+        {
             let path = String::from_utf8_lossy(path);
             if !is_internal(&path) {
                 let value = self.redaction.value(&path, znode.data(), znode.meta().mzxid);

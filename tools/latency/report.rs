@@ -99,7 +99,9 @@ pub fn text(run: &Run, units: Units) -> String {
         run.generator_cpu_us_per_op,
         run.generator_cpu_cores * 100.0
     ));
-    if let (Some(cpu_us_per_op), Some(cores)) = (run.server_cpu_us_per_op, run.server_cpu_cores) {
+    if let Some(cpu_us_per_op) = run.server_cpu_us_per_op
+        && let Some(cores) = run.server_cpu_cores
+    {
         lines.push(format!("  server        {cpu_us_per_op:.2} us CPU an operation, {:.0}% of a core", cores * 100.0));
     }
     lines.push(format!(

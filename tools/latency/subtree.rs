@@ -105,7 +105,9 @@ fn create_with_ancestors(
     made: &mut Vec<String>,
 ) -> Result<(), Box<dyn Error>> {
     let mut err = control.create(path)?;
-    if let Some((parent, _)) = path.rsplit_once('/').filter(|_| err == ErrorCode::NoNode.code()) {
+    if err == ErrorCode::NoNode.code()
+        && let Some((parent, _)) = path.rsplit_once('/')
+    {
         create_with_ancestors(control, target, parent, made)?;
         err = control.create(path)?;
     }

@@ -47,7 +47,11 @@ fn rates(options: &LoadOptions) -> Result<Vec<(LoadOptions, Outcome)>, Box<dyn E
         Some(LoadOptions { rate: Some(rate), ..options.clone() })
     })?;
     let left_out = rates.get(steps.len() - usize::from(finds_top)..).unwrap_or_default();
-    if let (false, Some((last, _))) = (left_out.is_empty() || finds_top || interrupt::is_requested(), steps.last()) {
+    if !left_out.is_empty()
+        && !finds_top
+        && !interrupt::is_requested()
+        && let Some((last, _)) = steps.last()
+    {
         let rates: Vec<String> = left_out.iter().map(|rate| thousands(*rate)).collect();
         eprintln!(
             "Not tried: {} /s, because the server did not keep up with {} /s",

@@ -118,7 +118,9 @@ impl Worker {
         let mut in_turn = all.clone().cycle();
         phase.run(io, lanes, Room::Requests(*backlog_max), |lanes, io, due_ns| {
             if lanes.is_closed_loop {
-                unfilled.next().inspect(|i| lanes.fill(io, *i, outstanding)).is_some()
+                let Some(i) = unfilled.next() else { return false };
+                lanes.fill(io, i, outstanding);
+                true
             } else {
                 // The phase asks only while some connection has work.
                 io.outstanding < *backlog_max && in_turn.any(|i| lanes.issue(io, i, due_ns))

@@ -62,14 +62,19 @@ impl Coverage<'_> {
         }
     }
 
-    /// Says all that is missing.
+    /// Prints all that is missing.
     pub fn report(&self) -> Verdict {
-        self.say(self.compressed().chain(self.gaps()).chain(self.end()))
+        self.print(self.compressed().chain(self.gaps()).chain(self.end()))
     }
 
-    pub fn say(&self, omissions: impl IntoIterator<Item = Omission>) -> Verdict {
-        let said = omissions.into_iter().inspect(|(_, what)| eprintln!("{}: {what}", word(&self.dir)));
-        said.map(|(verdict, _)| verdict).max().unwrap_or(Fine)
+    /// Prints the omissions, and returns the worst verdict.
+    pub fn print(&self, omissions: impl IntoIterator<Item = Omission>) -> Verdict {
+        let mut worst = Fine;
+        for (verdict, what) in omissions {
+            eprintln!("{}: {what}", word(&self.dir));
+            worst = worst.max(verdict);
+        }
+        worst
     }
 
     /// What is missing before the last transaction, the oldest first.

@@ -36,7 +36,10 @@ impl Ephemerals {
     /// that `is_in_range` gets a warning.
     pub fn observe(&mut self, LoggedTxn { header, txn, .. }: &LoggedTxn<'_>, subtrees: &[String], is_in_range: bool) {
         let Txn::CloseSession { paths } = txn else {
-            return txn.applied_parts().iter().for_each(|part| self.track(header.session, part, subtrees));
+            for part in txn.applied_parts() {
+                self.track(header.session, part, subtrees);
+            }
+            return;
         };
         for path in paths.iter().flatten() {
             self.forget(path);
@@ -108,7 +111,10 @@ impl Ephemerals {
 /// Whether the list may have been cut before it reached the end of the wanted subtrees.
 fn may_be_cut_before(paths: &[Cow<'_, str>], subtrees: &[String]) -> bool {
     let bytes: usize = paths.iter().map(|path| 4 + path.len()).sum();
-    let Some(last) = paths.last().filter(|_| bytes > LONG_LIST_BYTES && paths.is_sorted()) else { return false };
+    if bytes <= LONG_LIST_BYTES || !paths.is_sorted() {
+        return false;
+    }
+    let Some(last) = paths.last() else { return false };
     // `0` is the character after `/`.
     subtrees.is_empty() || subtrees.iter().any(|top| **last < *format!("{top}0"))
 }

@@ -65,7 +65,9 @@ impl<'a> Reading<'a> {
             let used = files.len() - files.iter().rev().take_while(|(file, _)| is_unused(file)).count();
             for (i, (file, through)) in files.iter().enumerate() {
                 if self.filter.ends_before(file) {
-                    file.first().inspect(|first| coverage.add(file, first));
+                    if let Some(first) = file.first() {
+                        coverage.add(file, &first);
+                    }
                 } else if !self.filter.begins_after(file, files.get(i + 1).map(|(next, _)| next)) {
                     let reader = if i < used { LogReader::open(file)? } else { open_unused(file)? };
                     // A removed file of Apache's stays readable. A recycled segment is overwritten.
@@ -76,7 +78,7 @@ impl<'a> Reading<'a> {
                     coverage.is_overtaken |= may_be_lost && !file.path.exists();
                 }
                 if self.out.is_closed() {
-                    self.verdict = self.verdict.max(coverage.say(coverage.gaps()));
+                    self.verdict = self.verdict.max(coverage.print(coverage.gaps()));
                     return Ok(());
                 }
                 progress.file_done(file.bytes());
@@ -107,7 +109,9 @@ impl<'a> Reading<'a> {
             coverage.add(file, &entry);
             if current.as_ref() != Some(&file.path) {
                 self.out.flush()?;
-                let found = coverage.say(coverage.gaps().into_iter().skip(reported).inspect(|_| reported += 1));
+                let new_gaps: Vec<_> = coverage.gaps().into_iter().skip(reported).collect();
+                reported += new_gaps.len();
+                let found = coverage.print(new_gaps);
                 self.verdict = self.verdict.max(found);
                 // Files are recycled and purged from the oldest on.
                 if current.replace(file.path.clone()).is_some_and(|it| !it.exists()) && found == Verdict::Found {
@@ -136,7 +140,9 @@ impl<'a> Reading<'a> {
             let (entry, is_checksum_wrong) = match (reader.read()?, &mut reader) {
                 (Item::Txn(entry), _) if entry.zxid <= through => (entry, false),
                 (Item::Break(at), reader) => {
-                    if let (LogReader::Apache(reader), true) = (reader, self.trusts_bytes && broken.is_none())
+                    if self.trusts_bytes
+                        && broken.is_none()
+                        && let LogReader::Apache(reader) = reader
                         && let Some(entry) = reader.take_broken()?
                     {
                         self.verdict = Verdict::Found;
@@ -171,7 +177,9 @@ impl<'a> Reading<'a> {
                 false => ": it is being written, or was when the server stopped",
             };
             let hint = if self.goes_beyond { "are printed" } else { "are not printed (dump --beyond prints them)" };
-            what.extend((beyond > 0).then(|| format!("; {beyond} complete records after it {hint}")));
+            if beyond > 0 {
+                what += &format!("; {beyond} complete records after it {hint}");
+            }
             self.report(file, position, is_corrupt, &what)?;
         }
         (self.visit)(Step::FileEnds(before), &mut self.out)?;

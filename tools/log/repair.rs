@@ -143,7 +143,9 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Op
     let files = start.map_or_else(|| find_logs(path), open::Plan::needed_logs)?;
     let start = start.and_then(open::Plan::snapshot);
     let end = Survey::of(&files, start.map(|start| start.zxid))?;
-    if let (Some(start), Some(needed)) = (start, end.needs_snapshot) {
+    if let Some(start) = start
+        && let Some(needed) = end.needs_snapshot
+    {
         return Err(format!(
             "a start needs a snapshot of {needed} or later, but the newest complete one is {}. Restore the missing \
              files, or name the directory with newer snapshots with --snapshots",
@@ -226,7 +228,9 @@ impl Plan {
         for later in &self.later {
             print_line(format_args!("Move away: {}", later.path.display()));
         }
-        self.loss.iter().for_each(print_line);
+        for line in &self.loss {
+            print_line(line);
+        }
         if !kept.contains(&self.file) {
             print_line(format_args!(
                 "Each of these files is kept under another name, such as {}",
@@ -283,7 +287,7 @@ fn take_away(path: &Path, kept: &BackedUp) -> Result<(), Box<dyn Error>> {
 fn overwrite(
     path: &Path,
     kept: &mut BackedUp,
-    mut pieces: impl Iterator<Item = (u64, impl AsRef<[u8]>)>,
+    pieces: impl Iterator<Item = (u64, impl AsRef<[u8]>)>,
 ) -> Result<(), Box<dyn Error>> {
     if kept.insert(path.to_owned()) {
         let to = copy_name(path);
@@ -293,7 +297,9 @@ fn overwrite(
         print_line(format_args!("Copied {} to {}", path.display(), to.display()));
     }
     let written = File::options().write(true).open(path).and_then(|file| {
-        pieces.try_for_each(|(at, bytes)| file.write_all_at(bytes.as_ref(), at))?;
+        for (at, bytes) in pieces {
+            file.write_all_at(bytes.as_ref(), at)?;
+        }
         file.sync_all()
     });
     Ok(written.map_err(StorageError::io("write", path))?)

@@ -156,7 +156,9 @@ impl Stats {
         let mut text = String::new();
         let Count { transactions, bytes } = self.all;
         text += &format!("{}, {}\n", counted(transactions, "transaction"), human_bytes(bytes));
-        if let (Some((first, from)), Some((last, until))) = (self.first, self.last) {
+        if let Some((first, from)) = self.first
+            && let Some((last, until)) = self.last
+        {
             let seconds = (until - from).max(0) as f64 / 1000.0;
             text += &format!("{first} to {last}, {} to {}", times::rfc3339(from), times::rfc3339(until));
             if seconds > 0.0 {

@@ -90,7 +90,7 @@ fn record(ranges: &[Range], earlier: Option<&EarlierBackup>, server: &ServerData
             Some(earlier) => earlier.until_ms(),
             None => server.timeline.time_of(last),
         };
-        let proven_ms = server.current_at_ms.filter(|_| last == server.last.zxid);
+        let proven_ms = if last == server.last.zxid { server.current_at_ms } else { None };
         record.add(CoveredRange { first, last, until_ms: proven_ms.or(logged_ms) });
     }
     record
@@ -125,7 +125,9 @@ fn report_end(output: &Path, last: Zxid, server: &ServerData, verdict: Verdict) 
         eprintln!("{why}. So {output} may be incomplete: it ends with {last}. In an ensemble, back up another member");
         return Verdict::Found;
     }
-    server.verdict.get(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
+    if let Some(why) = server.verdict.get(Flaw::Unproven) {
+        eprintln!("{why}");
+    }
     let result = if verdict == Verdict::Fine { "checked" } else { "copied with a gap" };
     print_line(format_args!("{output}: {result}, up to {last}, {}", counted(server.znodes, "znode")));
     verdict

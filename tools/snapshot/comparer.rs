@@ -109,7 +109,9 @@ impl Comparer<'_> {
             self.compare_as_asked(depths)?;
         } else {
             self.put_thresholds()?;
-            (0..depths).try_for_each(|depth| self.layer(depth))?;
+            for depth in 0..depths {
+                self.layer(depth)?;
+            }
         }
         self.out.line("All layers compared.")?;
         Ok(())

@@ -74,7 +74,9 @@ impl Moment {
         if purpose != Purpose::Inspect
             && let Some(why) = verdict.get(Flaw::Outdated)
         {
-            verdict.at_least(Flaw::Mismatched).inspect(|fault| eprintln!("{fault}"));
+            if let Some(fault) = verdict.at_least(Flaw::Mismatched) {
+                eprintln!("{fault}");
+            }
             return Err(format!("{why}. To get that state, use --at {last}").into());
         }
         if matches!(at, PointInTime::At(_))
@@ -89,13 +91,18 @@ impl Moment {
             }
             return Ok((data_tree, Verdict::Found));
         }
-        verdict.at_least(Flaw::Unproven).inspect(|why| eprintln!("{why}"));
+        if let Some(why) = verdict.at_least(Flaw::Unproven) {
+            eprintln!("{why}");
+        }
         Ok((data_tree, Verdict::Fine))
     }
 
     fn resolve(&self, timeline: &Timeline, purpose: Purpose) -> Result<PointInTime, Box<dyn Error>> {
         let Moment { text, now, .. } = self;
-        if let (Some(zxid), None, false) = (self.zxid, self.time, text.starts_with("0x")) {
+        if let Some(zxid) = self.zxid
+            && self.time.is_none()
+            && !text.starts_with("0x")
+        {
             eprintln!("'{text}' is the transaction {zxid}");
         }
         let Some(time) = self.time else { return Ok(self.zxid.map_or(PointInTime::Last, PointInTime::After)) };

@@ -41,7 +41,8 @@ pub fn expect<'a>(rest: &mut &'a [u8], tag: u8) -> Option<&'a [u8]> {
 
 /// The content of an element with this tag. `None` if anything follows it.
 pub fn only(mut whole: &[u8], tag: u8) -> Option<&[u8]> {
-    expect(&mut whole, tag).filter(|_| whole.is_empty())
+    let body = expect(&mut whole, tag)?;
+    whole.is_empty().then_some(body)
 }
 
 /// The contents of all elements, which must have this tag.

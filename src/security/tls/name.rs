@@ -111,7 +111,11 @@ fn canonical(name: &[u8], is_folded: fn(Attribute<'_>) -> bool) -> Option<Vec<Pa
         der::wrap(UTF8, &[folded.as_bytes()])
     };
     let attribute = |(kind, value): Attribute<'_>| {
-        (kind.to_vec(), decode(value).filter(|_| is_folded((kind, value))).map_or_else(|| value.whole.to_vec(), fold))
+        let canonical = match decode(value) {
+            Some(text) if is_folded((kind, value)) => fold(text),
+            _ => value.whole.to_vec(),
+        };
+        (kind.to_vec(), canonical)
     };
     let mut parts: Vec<Part> = parse(name)?.into_iter().map(|rdn| rdn.into_iter().map(attribute).collect()).collect();
     for part in &mut parts {

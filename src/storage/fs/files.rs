@@ -180,7 +180,9 @@ pub(crate) fn remove_all(path: &Path) -> Result<(), StorageError> {
     if !path.symlink_metadata().map_err(StorageError::io("remove", path))?.is_dir() {
         return remove(path);
     }
-    list(path)?.iter().try_for_each(|path| remove_all(path))?;
+    for child in list(path)? {
+        remove_all(&child)?;
+    }
     tell(Step::Remove(path)).and_then(|()| fs::remove_dir(path)).map_err(StorageError::io("remove", path))
 }
 

@@ -155,7 +155,10 @@ impl Archive {
     }
 
     pub(crate) fn sync(&self) -> Result<(), StorageError> {
-        self.parts().try_for_each(|dir| files::sync_dir(dir))
+        for dir in self.parts() {
+            files::sync_dir(dir)?;
+        }
+        Ok(())
     }
 }
 
@@ -203,7 +206,7 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
     let base = base(dirs)?;
     let is_restore = is_restored(replacement.zxid());
     // Scripts that undo a restore expect one snapshot.
-    let all = files_from(dirs, base.filter(|_| is_restore))?;
+    let all = files_from(dirs, if is_restore { base } else { None })?;
     if all.is_empty() || last == Zxid::ZERO && !is_restore {
         return Ok(());
     }

@@ -96,7 +96,8 @@ pub fn refuse(files: &[LogFile]) -> Result<(), StorageError> {
 /// Looks for two histories, which both have records with the same zxid. Reads one file of each log, and more only if
 /// there is a fork. Leaves unreadable files to recovery, which reports the error.
 pub(crate) fn find(logs: &Logs) -> Result<Option<Fork>, StorageError> {
-    let (Some(apache), native) = (&logs.apache_tip, &logs.native_tip) else { return Ok(None) };
+    let Some(apache) = &logs.apache_tip else { return Ok(None) };
+    let native = &logs.native_tip;
     // The last record of the longer log that the shorter one may also have.
     let (shorter, longer) =
         if apache.zxid <= native.zxid { (&logs.apache, &logs.native) } else { (&logs.native, &logs.apache) };
@@ -124,7 +125,9 @@ pub(crate) fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<Archive, StorageEr
         Side::Apache => segments::list(&dirs.log)?.into_iter().map(|(_, path)| path).collect(),
         Side::Native => apache_log::list(&dirs.log)?.into_iter().map(|file| file.path).collect(),
     };
-    older.iter().rev().try_for_each(|path| files::move_into(&aside.dirs.log, path).map(drop))?;
+    for path in older.iter().rev() {
+        files::move_into(&aside.dirs.log, path)?;
+    }
     aside.sync()?;
     files::sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
@@ -157,8 +160,12 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
     }
     let place = aside.join(LATER_SNAPSHOTS);
     files::create_dir(&place)?;
-    later.iter().try_for_each(|file| files::move_into(&place, &file.path).map(drop))?;
-    [&place, aside, &dirs.snapshots].into_iter().try_for_each(files::sync_dir)
+    for file in &later {
+        files::move_into(&place, &file.path)?;
+    }
+    files::sync_dir(&place)?;
+    files::sync_dir(aside)?;
+    files::sync_dir(&dirs.snapshots)
 }
 
 /// The files of both logs, oldest first, and the last transaction of each.

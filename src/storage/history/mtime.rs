@@ -23,7 +23,12 @@ pub fn old_snapshot(dir: &Path) -> Result<Option<SnapshotFile>, StorageError> {
 /// Renews the times of all files that a start needs and that look old, except for snapshots.
 pub fn touch_all(dir: &Path) -> Result<(), StorageError> {
     let is_needed = |path: &Path| path.is_file() && snapshot::of_name(path).is_none() && !apache_log::is_log(path);
-    files::list(dir)?.iter().filter(|path| is_needed(path) && is_old(path)).try_for_each(|path| touch(path))
+    for path in files::list(dir)? {
+        if is_needed(&path) && is_old(&path) {
+            touch(&path)?;
+        }
+    }
+    Ok(())
 }
 
 /// Sets the time of a file to now. A missing file is ignored, because the server can delete files meanwhile.

@@ -53,17 +53,21 @@ pub fn find_purgeable(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgea
     found.files = apache_log::older_than(&dirs.log, oldest)?;
     let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
     found.files.extend(snapshots.into_iter().filter(is_old).map(|file| file.path));
-    found
-        .files
-        .extend(archive::surplus(dirs, RetentionBudget { snapshots: keep.saturating_sub(staying.len()), bytes: 0 })?);
+    let budget = RetentionBudget { snapshots: keep.saturating_sub(staying.len()), bytes: 0 };
+    found.files.extend(archive::surplus(dirs, budget)?);
     Ok(found)
 }
 
 /// Deletes files durably. A missing file is ignored, because a running server also purges files.
 pub fn remove(files: &[PathBuf]) -> Result<(), StorageError> {
-    files.iter().try_for_each(|path| if_there(files::remove_all(path)).map(drop))?;
+    for path in files {
+        if_there(files::remove_all(path))?;
+    }
     let dirs: BTreeSet<&Path> = files.iter().map(|path| files::parent(path)).collect();
-    dirs.into_iter().try_for_each(|dir| if_there(files::sync_dir(dir)).map(drop))
+    for dir in dirs {
+        if_there(files::sync_dir(dir))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -162,7 +162,9 @@ fn move_history(dirs: &DataDirs, kept: &Archive) -> Result<(), StorageError> {
     kept.sync()?;
     // The next log begins with the first transaction, so it needs no snapshot.
     snapshot_marker::forget(&dirs.snapshots)?;
-    linked.iter().try_for_each(|path| files::remove(path))?;
+    for path in linked.iter() {
+        files::remove(path)?;
+    }
     files::sync_dir(&dirs.log)?;
     files::sync_dir(&dirs.snapshots)
 }

@@ -116,7 +116,9 @@ fn keep(
     let record_bytes = discarded.iter().map(|entry| format::record_bytes(entry.payload.len())).sum::<usize>();
     let bytes = (format::HEAD_BYTES + record_bytes) as u64;
     let mut tail = NativeLogWriter::new(&kept.dirs.log, sequence + 1, bytes, salt).after(end);
-    discarded.iter().try_for_each(|entry| tail.append(entry.zxid, &entry.payload))?;
+    for entry in discarded.iter() {
+        tail.append(entry.zxid, &entry.payload)?;
+    }
     tail.finish()?;
     let mut earlier = archive::needed_files(dirs)?;
     earlier.retain(|file| segments::sequence_of(file) < Some(sequence));

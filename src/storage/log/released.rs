@@ -16,7 +16,9 @@ use crate::fs::files;
 /// Records durably that the log ended with this segment and transaction. Replaces an earlier record.
 pub fn record(log_dir: &Path, sequence: u64, last: Zxid) -> Result<(), StorageError> {
     let is_record = |path: &&PathBuf| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with(RELEASED));
-    files::list(log_dir)?.iter().filter(is_record).try_for_each(|path| files::remove(path))?;
+    for path in files::list(log_dir)?.iter().filter(is_record) {
+        files::remove(path)?;
+    }
     files::write(&path(log_dir, sequence, last), io::empty())?;
     files::sync_dir(log_dir)
 }

@@ -207,7 +207,9 @@ pub fn deleted(dir: &Path, segments: &BTreeMap<u64, Option<Arc<File>>>) -> Vec<u
 }
 
 pub fn remove(dir: &Path, sequences: &[u64]) -> Result<(), StorageError> {
-    sequences.iter().try_for_each(|sequence| if_there(files::remove(&path(dir, *sequence))).map(drop))?;
+    for sequence in sequences {
+        if_there(files::remove(&path(dir, *sequence)))?;
+    }
     files::sync_dir(dir)
 }
 
@@ -293,7 +295,10 @@ fn fill(path: &Path, file: &File, bytes: u64, has_time: &mut dyn FnMut() -> bool
     let direct = direct::open(path, OpenOptions::new().write(true));
     let file = direct.as_ref().unwrap_or(file);
     let zeros = Aligned::new(ZEROS_BYTES);
-    for at in (0..bytes).step_by(ZEROS_BYTES).take_while(|_| has_time() || !is_allocated) {
+    for at in (0..bytes).step_by(ZEROS_BYTES) {
+        if !has_time() && is_allocated {
+            break;
+        }
         file.write_all_at(&zeros.bytes()[..ZEROS_BYTES.min((bytes - at) as usize)], at)?;
     }
     Ok(())
@@ -915,7 +920,9 @@ mod tests {
         format::walk(&whole, &SegmentHeader::read(&whole).unwrap(), note).unwrap();
         for (corrupt, needed) in [(1..=1, 2), (10..=10, 11), (5..=12, 13), (19..=19, 20)] {
             let mut bytes = whole.clone();
-            corrupt.for_each(|zxid: usize| bytes[positions[zxid - 1] + 40] ^= 1);
+            for zxid in corrupt {
+                bytes[positions[zxid - 1] + 40] ^= 1;
+            }
             fs::write(&path, bytes).unwrap();
             for snapshot in 0..=20 {
                 let end = recovered(dir.path(), snapshot).ok().map(|recovered| recovered.end.zxid);

@@ -59,7 +59,8 @@ pub fn record_pruning(dirs: &DataDirs, files: &[PathBuf]) -> Result<(), StorageE
         return Ok(());
     }
     let oldest = snapshot::list_by_name(&dirs.snapshots)?.into_iter().rfind(|file| !files.contains(&file.path));
-    let (Ok(Some(mut record)), Some(oldest)) = (Coverage::load(&dirs.log), oldest) else { return Ok(()) };
+    let Ok(Some(mut record)) = Coverage::load(&dirs.log) else { return Ok(()) };
+    let Some(oldest) = oldest else { return Ok(()) };
     record.forget_before(oldest.zxid);
     record.save(&dirs.log)
 }

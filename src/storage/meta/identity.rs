@@ -107,7 +107,10 @@ pub(crate) fn unbind(dirs: &DataDirs) -> Result<(), StorageError> {
 
 /// Removes the guard's files, for a server that would not keep them current.
 pub fn remove(dir: &Path) -> Result<(), StorageError> {
-    [IDENTITY, POSITIONS, OPEN_SEGMENTS].iter().try_for_each(|name| files::discard(&dir.join(name)).map(drop))
+    for name in [IDENTITY, POSITIONS, OPEN_SEGMENTS] {
+        files::discard(&dir.join(name))?;
+    }
+    Ok(())
 }
 
 fn incomplete() -> Identity {

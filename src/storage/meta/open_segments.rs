@@ -42,7 +42,8 @@ pub fn compare(dirs: &DataDirs) -> Result<(Option<PathBuf>, Option<PathBuf>), St
     let path = |sequence| segments::path(&dirs.log, sequence);
     let is_missing = |sequence: &u64| !is_own || Some(*sequence) > last_used && !path(*sequence).exists();
     let missing = noted.iter().map(|(sequence, _)| *sequence).find(is_missing);
-    Ok((missing.map(path), missing.and(last_used).filter(|_| !is_own).map(path)))
+    let foreign = if missing.is_some() && !is_own { last_used } else { None };
+    Ok((missing.map(path), foreign.map(path)))
 }
 
 /// The random number in a segment's header.

@@ -152,7 +152,8 @@ pub(crate) fn forget(snapshot_dir: &Path) -> Result<bool, StorageError> {
 
 /// Whether nobody has written, copied or moved this file since the mark was made.
 fn was_there(file: &Path, mark: &Path) -> bool {
-    let (Ok(file), Ok(mark)) = (file.metadata(), mark.metadata()) else { return false };
+    let Ok(file) = file.metadata() else { return false };
+    let Ok(mark) = mark.metadata() else { return false };
     (file.ctime(), file.ctime_nsec()) < (mark.mtime(), mark.mtime_nsec())
 }
 
@@ -166,7 +167,10 @@ pub(crate) fn check(
 ) -> Result<(), StorageError> {
     let mark = path(&dirs.snapshots);
     let noted = noted(&dirs.snapshots);
-    let Some(last) = noted.first().filter(|_| !agrees(snapshots, &noted, begun)) else { return Ok(()) };
+    let Some(last) = noted.first() else { return Ok(()) };
+    if agrees(snapshots, &noted, begun) {
+        return Ok(());
+    }
     let name = file.file_name().unwrap_or_default().display();
     let other =
         if begun.zxid == last.zxid { "another file of this name".to_owned() } else { snapshot::file_name(last.zxid) };

@@ -49,7 +49,7 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
         return Err(too_late(dirs, "Apache has already run here without ringkeeper's latest writes"));
     }
     let doubt = [Flaw::Truncated, Flaw::Incomplete, Flaw::Doubted].into_iter().find_map(|flaw| plan.verdict.get(flaw));
-    let doubt = doubt.filter(|_| is_member || plan.evidence().awaits_copy).map(str::to_owned);
+    let doubt = if is_member || plan.evidence().awaits_copy { doubt.map(str::to_owned) } else { None };
     let recovery = plan.repair()?;
     let differs =
         recovery.differs_since.map(|since| format!("the data differs from the leader's digests since {since}"));
@@ -73,7 +73,9 @@ pub fn prepare(dirs: &DataDirs, trust_empty: bool, is_member: bool, digests: boo
     let has_more = expected.0.zxid > start.zxid;
     let written = if has_more { convert_log(&dirs.log, &plan, kept.is_empty(), &staging.0)? } else { Vec::new() };
     let snapshots = snapshot::list_by_name(&dirs.snapshots)?.into_iter().map(|file| file.path);
-    snapshots.chain(kept).try_for_each(|path| staging.link(&path))?;
+    for path in snapshots.chain(kept) {
+        staging.link(&path)?;
+    }
     let checked = open::recover(&DataDirs::same(&staging.0), &options)?;
     if (SnapshotId::of(checked.data_tree.tree()), checked.took.txns) != expected {
         return Err(incomplete(dirs, "the files that Apache reads would not give the same data as ringkeeper's"));
@@ -152,7 +154,8 @@ fn copy_snapshot(path: &Path, dir: &Path) -> Result<PathBuf, StorageError> {
     let copy = dir.join(path.file_name().unwrap_or_default());
     files::copy(path, &temp.path)?;
     temp.rename(&copy)?;
-    [dir, dir.parent().unwrap_or(dir)].into_iter().try_for_each(files::sync_dir)?;
+    files::sync_dir(dir)?;
+    files::sync_dir(dir.parent().unwrap_or(dir))?;
     for older in snapshot::list_by_name(dir)?.into_iter().filter(|file| file.path != copy) {
         files::remove(&older.path)?;
     }
@@ -163,7 +166,8 @@ fn copy_snapshot(path: &Path, dir: &Path) -> Result<PathBuf, StorageError> {
 fn move_all<'a>(paths: impl Iterator<Item = &'a PathBuf>, dir: &Path) -> Result<Vec<PathBuf>, StorageError> {
     let move_one = |path: &PathBuf| {
         let moved = files::move_into(dir, path)?;
-        [dir, path.parent().unwrap_or(dir)].into_iter().try_for_each(files::sync_dir)?;
+        files::sync_dir(dir)?;
+        files::sync_dir(path.parent().unwrap_or(dir))?;
         Ok(moved)
     };
     paths.map(move_one).collect()

@@ -35,7 +35,10 @@ pub fn counter_warning(path: &str, counter: u32, why: &str) -> String {
 pub fn counter_after(name: &str) -> Option<u32> {
     let digits = name.get(name.len().checked_sub(10)?..)?;
     let is_number = digits.starts_with('0') && digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse::<u32>().ok().filter(|_| is_number).map(|number| number + 1)
+    if !is_number {
+        return None;
+    }
+    digits.parse::<u32>().ok().map(|number| number + 1)
 }
 
 /// The line above the znodes. `root` is the path of the first.

@@ -106,7 +106,7 @@ impl Summary {
         // Data without an identity may be a standalone server's.
         let trust = if judged.trust == Trust::New { identity.trust } else { judged.trust };
         let trust = if trust.is_trusted() && lost.is_some() { Trust::Incomplete } else { trust };
-        let doubt = Some(trust.word()).filter(|_| !trust.is_trusted()).or(is_edited.then_some("other voters"));
+        let doubt = if trust.is_trusted() { is_edited.then_some("other voters") } else { Some(trust.word()) };
         let mut summary = Summary {
             ensemble: identity.ensemble.numbers.iter().map(|number| format!("{number:016x}")).collect(),
             owner: identity.owner.map(|owner| owner.0),
@@ -117,7 +117,7 @@ impl Summary {
             epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
             lineage: identity.lineage.starts().iter().map(|it| (it.epoch.0, it.after.0, it.leader)).collect(),
             fault: fault.map(str::to_owned),
-            refusal: why(Flaw::Refused).filter(|_| fault.is_none()),
+            refusal: if fault.is_none() { why(Flaw::Refused) } else { None },
             obstacle: why(Flaw::Blocked),
             shortfall: lost.or(why(Flaw::Mismatched)).or(why(Flaw::Suspect)).or(why(Flaw::Unproven)),
             is_flawed: plan.verdict.at_least(Flaw::Refused).or(plan.verdict.get(Flaw::Blocked)).is_some(),
@@ -178,7 +178,9 @@ impl Summary {
     pub fn loss(&self, chosen: &Summary) -> Loss {
         if self.marks.is_empty() && self.fault.is_none() {
             return Loss::Nothing;
-        } else if let Some(after) = self.tail_after.filter(|_| self.last_common(chosen).is_none()) {
+        } else if let Some(after) = self.tail_after
+            && self.last_common(chosen).is_none()
+        {
             return Loss::After(Zxid(after));
         } else if !self.is_related(chosen) {
             return Loss::Everything;

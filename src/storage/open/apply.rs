@@ -45,7 +45,9 @@ impl Plan {
         // The judgement is durable before the evidence for it changes.
         if let Outcome::Loads(Some(judgement)) = outcome {
             let Judgement { identity, positions, epoch, why } = *judgement;
-            why.inspect(|why| tracing::warn!("{why}. This server does not vote until it has caught up"));
+            if let Some(why) = why {
+                tracing::warn!("{why}. This server does not vote until it has caught up");
+            }
             if identity != before.identity {
                 identity::save(dir, &identity)?;
             }

@@ -50,7 +50,9 @@ impl Records {
         let zxid = state.last().max(state.log.end.zxid);
         evidence.position = Position { epoch: evidence.position.epoch.max(Epoch(zxid.epoch())), zxid };
         // A shorter log may be the beginning of the server's own, and cannot outrank the writes that it lacks.
-        evidence.foreign_file.take_if(|_| zxid < evidence.positions.own.zxid);
+        if zxid < evidence.positions.own.zxid {
+            evidence.foreign_file = None;
+        }
         evidence.has_files = state.begun.is_some() || state.last() > Zxid::ZERO || !state.log.spares.is_empty();
         evidence.has_znodes = state.data_tree.tree().root().child_count() > 1;
         evidence.awaits_copy &= !from.is_replacement();
@@ -58,7 +60,9 @@ impl Records {
             evidence.missing_file.get_or_insert_with(|| "ringkeeper's log".to_owned());
         }
         let noted = if from.has_marker() { snapshot_marker::noted(&dirs.snapshots) } else { Vec::new() };
-        if let (Some((path, begun)), Some(last)) = (&state.begun, noted.first()) {
+        if let Some((path, begun)) = &state.begun
+            && let Some(last) = noted.first()
+        {
             let is_logged = state.log.filled.last().is_some_and(|segment| segment.last >= begun.zxid);
             let is_unknown =
                 !noted.contains(begun) && (begun.zxid == last.zxid || begun.zxid > last.zxid && !is_logged);

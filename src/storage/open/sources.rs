@@ -104,6 +104,9 @@ impl Sources {
             None => {}
         }
         snapshot::remove_temps(&dirs.snapshots)?;
-        self.snapshots.iter().try_for_each(snapshot::give_own_name)
+        for file in &self.snapshots {
+            snapshot::give_own_name(file)?;
+        }
+        Ok(())
     }
 }

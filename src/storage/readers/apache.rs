@@ -118,7 +118,11 @@ impl ApacheReader {
     }
 
     fn next_record(&mut self) -> Result<Result<Entry, BreakKind>, StorageError> {
-        Ok(self.record_at(self.at)?.inspect(|entry| self.at = entry.end))
+        let record = self.record_at(self.at)?;
+        if let Ok(entry) = &record {
+            self.at = entry.end;
+        }
+        Ok(record)
     }
 
     /// The record at this position, whose payload has `len` bytes.

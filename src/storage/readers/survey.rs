@@ -115,8 +115,11 @@ impl Survey {
     /// Verifies all files of a log.
     pub fn of(files: &[LogFile], start: Option<Zxid>) -> Result<Survey, StorageError> {
         let mut survey = Survey::new(Purpose::Verify, start);
-        files.iter().try_for_each(|file| survey.file(file, &mut |_, _| Ok(Continue(()))).map(drop))?;
-        survey.finish().map(|()| survey)
+        for file in files {
+            survey.file(file, &mut |_, _| Ok(Continue(())))?;
+        }
+        survey.finish()?;
+        Ok(survey)
     }
 
     /// Continues after this transaction, because the ones up to it are in another log.
@@ -171,7 +174,9 @@ impl Survey {
         reader: &mut LogReader,
         visit: &mut Visitor<'_>,
     ) -> Result<Option<FileSurvey>, StorageError> {
-        let (mut item, mut older, mut is_broken) = (reader.read()?, 0, false);
+        let mut item = reader.read()?;
+        let mut older = 0;
+        let mut is_broken = false;
         let mut found = FileSurvey { end: reader.end(), ..FileSurvey::default() };
         if let Some(link) = reader.previous() {
             self.check_link(file, link)?;

@@ -126,7 +126,9 @@ impl Window {
             from = from.max(self.next_data(from).saturating_sub(len as u64)).next_multiple_of(align as u64);
             let bytes = self.at(from, SEARCH_BYTES + len - 1)?;
             let mut places = bytes.windows(len).step_by(align).zip((from..).step_by(align));
-            if let Some((_, at)) = last_nonzero(bytes).and_then(|_| places.find(|(head, at)| is_header(head, *at))) {
+            if last_nonzero(bytes).is_some()
+                && let Some((_, at)) = places.find(|(head, at)| is_header(head, *at))
+            {
                 return Ok(Some(at));
             }
             from += SEARCH_BYTES as u64;

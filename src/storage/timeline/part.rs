@@ -125,7 +125,8 @@ impl Part {
             None => self.sources.replay(&self.dirs, &mut replay).err(),
         };
         let Replay { data_tree, continuity, .. } = replay;
-        End { data_tree, last, continuity: self.settle(continuity, last), error: error.filter(|_| last < until) }
+        let error = if last < until { error } else { None };
+        End { data_tree, last, continuity: self.settle(continuity, last), error }
     }
 
     /// A snapshot has no changes from after the beginning of the next one.
@@ -151,7 +152,10 @@ impl Part {
         while tried < BASES_MAX
             && let Some(file) = files.next()
         {
-            let base = self.load(file, watch).inspect(|_| tried += 1);
+            let base = self.load(file, watch);
+            if base.is_ok() {
+                tried += 1;
+            }
             let is_last = tried == BASES_MAX || files.peek().is_none();
             match base.and_then(|base| self.state_from(base, until)) {
                 // An older snapshot only helps if its log reaches the wanted state.

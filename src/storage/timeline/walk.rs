@@ -138,8 +138,12 @@ impl Walk<'_> {
                     bytes = 0;
                     let mismatch = unconfirmed.first().map(|(first, _)| (*first, before));
                     self.ranges.last_mut().expect("one has begun").mismatches.extend(mismatch);
-                    unconfirmed.drain(..).try_for_each(|(zxid, payload)| self.visit(Step::Txn(zxid, &payload)))?;
-                    return self.visit(Step::Txn(zxid, payload)).map(|()| self.reach(part, replay));
+                    for (zxid, payload) in unconfirmed.drain(..) {
+                        self.visit(Step::Txn(zxid, &payload))?;
+                    }
+                    self.visit(Step::Txn(zxid, payload))?;
+                    self.reach(part, replay);
+                    return Ok(());
                 }
             };
             if gives_up { Err(NoState(format!("The log does not continue the state of {before}"))) } else { Ok(()) }
@@ -149,8 +153,12 @@ impl Walk<'_> {
         }
         let mut verdict = Verdict::default();
         verdict.add_continuity(end.continuity);
-        let fork = verdict.get(Flaw::Forked).filter(|_| !unconfirmed.is_empty()).map(|why| NoState(why.to_owned()));
-        fork.or(end.error).map_or(Ok(()), |error| self.note(error))
+        if !unconfirmed.is_empty()
+            && let Some(why) = verdict.get(Flaw::Forked)
+        {
+            return self.note(NoState(why.to_owned()));
+        }
+        end.error.map_or(Ok(()), |error| self.note(error))
     }
 
     fn begin(&mut self, part: &Part, replay: &Replay<'_>) -> Result<(), StorageError> {

@@ -138,7 +138,10 @@ struct Sasl {
 impl Sasl {
     /// Reads the JAAS file. Like Apache's client, does not log in if there is no section for it.
     fn login(self, properties: &BTreeMap<String, String>) -> Result<Option<Login>, String> {
-        let Some(file) = self.file.filter(|_| !self.is_off) else { return Ok(None) };
+        if self.is_off {
+            return Ok(None);
+        }
+        let Some(file) = self.file else { return Ok(None) };
         let in_file = |why: String| format!("{}: {why}", file.display());
         let text = match File::open(&file).and_then(text::read_bytes) {
             Ok(text) => text,

@@ -65,9 +65,12 @@ pub fn check(
         let is_intact = note_corruption(&file.path, check_snapshot(file), survey)?.is_some();
         if is_intact && !contains(&ranges, file.zxid) {
             let is_refused = timeline.state(PointInTime::After(file.zxid), &mut |_, _| {}).is_err();
-            let mismatches = is_refused.then_some((file.zxid, file.zxid)).into_iter().collect();
-            ranges.push(Range { first: file.zxid, last: file.zxid, mismatches, ..Range::default() });
-            refused.extend(is_refused.then_some(file.zxid));
+            let mut range = Range { first: file.zxid, last: file.zxid, ..Range::default() };
+            if is_refused {
+                range.mismatches.push((file.zxid, file.zxid));
+                refused.push(file.zxid);
+            }
+            ranges.push(range);
         }
     }
     ranges.sort_by_key(|range| range.first);
@@ -142,7 +145,7 @@ fn contains(ranges: &[Range], zxid: Zxid) -> bool {
 /// The parts of a recorded range that `ranges` lack, in words that follow "the states".
 fn lost_parts(&CoveredRange { first, last, .. }: &CoveredRange, ranges: &[Range]) -> Vec<String> {
     let left: Vec<&Range> = ranges.iter().filter(|range| range.last >= first && range.first <= last).collect();
-    let (Some(oldest), Some(newest)) = (left.first(), left.last()) else {
+    let Some((oldest, newest)) = left.first().zip(left.last()) else {
         return vec![format!("from {first} to {last}")];
     };
     let before = (oldest.first > first).then(|| format!("from {first} on and before {}", oldest.first));

@@ -68,8 +68,9 @@ enum Download {
 
 async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Result<Download, String> {
     let uri: Uri = address.parse().map_err(|_| "it is not a valid address".to_owned())?;
-    let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-        return Err("only addresses with http: and file: are supported".to_owned());
+    let authority = match uri.authority() {
+        Some(authority) if uri.scheme_str() == Some("http") => authority,
+        _ => return Err("only addresses with http: and file: are supported".to_owned()),
     };
     let host = authority.host().trim_matches(['[', ']']);
     let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await.map_err(text)?;
@@ -88,7 +89,9 @@ async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Resu
         if status == StatusCode::NOT_MODIFIED && !conditions.is_empty() {
             return Ok(Download::Done(None));
         }
-        if let Some(next) = response.headers().get(LOCATION).filter(|_| status.is_redirection()) {
+        if status.is_redirection()
+            && let Some(next) = response.headers().get(LOCATION)
+        {
             return next.to_str().map(|next| Download::Elsewhere(resolved(&uri, next))).map_err(text);
         }
         if !status.is_success() {
@@ -110,7 +113,10 @@ async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Resu
 /// their `ETag` from that time. So it gets none (RFC 9110, section 8.8.2.2).
 fn conditions_of(response: &HeaderMap) -> HeaderMap {
     let is_new = response.get(LAST_MODIFIED).is_some_and(|modified| Some(modified) == response.get(DATE));
-    let pairs = [(IF_NONE_MATCH, ETAG), (IF_MODIFIED_SINCE, LAST_MODIFIED)].into_iter().filter(|_| !is_new);
+    if is_new {
+        return HeaderMap::new();
+    }
+    let pairs = [(IF_NONE_MATCH, ETAG), (IF_MODIFIED_SINCE, LAST_MODIFIED)].into_iter();
     pairs.filter_map(|(condition, validator)| Some((condition, response.get(validator)?.clone()))).collect()
 }
 

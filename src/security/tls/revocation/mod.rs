@@ -111,9 +111,13 @@ impl Revocation {
     pub fn unsupported_addresses(&self, certificate: &[u8]) -> Vec<String> {
         let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return Vec::new() };
         let Settings { uses_crl, uses_ocsp, .. } = self.settings;
-        let responder = ocsp::responders(&parsed).into_iter().next().filter(|_| uses_ocsp);
-        let points = list::points(&parsed).into_iter().filter(|_| uses_crl || uses_ocsp);
-        let addresses: Vec<String> = responder.into_iter().chain(points).collect();
+        let mut addresses = Vec::new();
+        if uses_ocsp {
+            addresses.extend(ocsp::responders(&parsed).into_iter().next());
+        }
+        if uses_crl || uses_ocsp {
+            addresses.extend(list::points(&parsed));
+        }
         let has_list = self.lists().iter().any(|list| list.is_of_issuer(&parsed));
         if has_list || addresses.iter().any(|address| fetch::is_supported(address)) { Vec::new() } else { addresses }
     }

@@ -58,8 +58,9 @@ impl<'a> Certificate<'a> {
         self.extensions().iter().all(|extension| {
             let ParsedExtension::AuthorityKeyIdentifier(id) = extension.parsed_extension() else { return true };
             let is_same_key = id.key_identifier.as_ref().zip(key_identifier(issuer)).is_none_or(|(a, b)| a.0 == b);
-            let serial = id.authority_cert_serial.filter(|_| issuer.version() == X509Version::V3);
-            is_same_key && serial.is_none_or(|serial| serial == issuer.raw_serial())
+            let is_same_serial = issuer.version() != X509Version::V3
+                || id.authority_cert_serial.is_none_or(|serial| serial == issuer.raw_serial());
+            is_same_key && is_same_serial
         })
     }
 

@@ -92,11 +92,15 @@ fn check_policies(path: &[&Certificate<'_>]) -> Result<(), String> {
         if let Some(common) = &mut common {
             mappings.retain(|[from, _]| common.contains(from));
             common.retain(|policy| !mappings.iter().any(|[from, _]| from == policy));
-            common.extend(mappings.into_iter().filter(|_| mapping > 0).map(|[_, to]| to));
+            if mapping > 0 {
+                common.extend(mappings.into_iter().map(|[_, to]| to));
+            }
         }
         let mut is_required = free == 0;
         if !certificate.is_self_issued() {
-            [free, any, mapping] = [free, any, mapping].map(|count| count.saturating_sub(1));
+            free = free.saturating_sub(1);
+            any = any.saturating_sub(1);
+            mapping = mapping.saturating_sub(1);
         }
         is_required |= at == 0 && (free == 0 || free_below == 0);
         if is_required && is_empty(&common) {

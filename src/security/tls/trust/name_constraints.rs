@@ -85,7 +85,7 @@ impl<'a> Constraints<'a> {
     fn check(&self, certificate: &Certificate<'_>, issuer: Issuer) -> Result<(), String> {
         let subject = certificate.subject();
         let emails = name::email_addresses(subject.as_raw()).ok_or("an unreadable email address")?;
-        let common = name::common_name(subject.as_raw()).filter(|_| issuer == Issuer::Intermediate);
+        let common = if issuer == Issuer::Intermediate { name::common_name(subject.as_raw()) } else { None };
         let common = common.map(|it| it.ok_or("an unreadable common name")).transpose()?.unwrap_or_default();
         let mut names = match certificate.subject_alternative_name().map_err(|_| "unreadable alternative names")? {
             Some(names) => names.value.general_names.clone(),
@@ -102,10 +102,14 @@ impl<'a> Constraints<'a> {
         match &address {
             Ok(address) => hosts.push(GeneralName::IPAddress(address)),
             Err(_) => {
-                hosts.extend(may_match_host(&common).then_some(GeneralName::DNSName(&common)));
+                if may_match_host(&common) {
+                    hosts.push(GeneralName::DNSName(&common));
+                }
                 // Java also reads `10.1` as an address. An empty one cannot be compared.
                 let is_numeric = common.split('.').all(|part| part.parse::<u32>().is_ok());
-                hosts.extend(is_numeric.then_some(GeneralName::IPAddress(&[])));
+                if is_numeric {
+                    hosts.push(GeneralName::IPAddress(&[]));
+                }
             }
         }
         hosts.retain(|host| !names.iter().any(|name| is_same_kind(name, host)));

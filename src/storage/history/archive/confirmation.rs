@@ -39,9 +39,9 @@ pub fn predecessors(dirs: &DataDirs) -> Result<Vec<Predecessor>, StorageError> {
 
 /// How far the history in `kept`, which ends with `last`, is a committed part of that in `current`.
 fn committed_through(kept: &DataDirs, last: Zxid, current: &DataDirs) -> Result<Option<Zxid>, StorageError> {
-    let (Some(old), Some(now)) = (identity::load(&kept.snapshots)?, identity::load(&current.snapshots)?) else {
-        return Ok(None);
-    };
+    let old = identity::load(&kept.snapshots)?;
+    let now = identity::load(&current.snapshots)?;
+    let Some((old, now)) = old.zip(now) else { return Ok(None) };
     let known_then = identity::load_positions(&kept.snapshots)?.own.zxid;
     let known_now = identity::load_positions(&current.snapshots)?.own.zxid;
     // A commit proves those before it in its epoch. It says nothing about the end of an earlier epoch.
@@ -80,9 +80,9 @@ pub(super) fn reason(dirs: &DataDirs, last: Zxid, tree: &Tree) -> Result<Reason,
 /// Whether the history in `current` has what the one in `kept` knew as committed. `None` if that is not recorded.
 pub(super) fn is_confirmed(kept: &DataDirs, current: &DataDirs) -> Result<Option<bool>, StorageError> {
     let committed = identity::load_positions(&kept.snapshots)?.own.zxid;
-    let (Some(old), Some(now)) = (identity::load(&kept.snapshots)?, identity::load(&current.snapshots)?) else {
-        return Ok(None);
-    };
+    let old = identity::load(&kept.snapshots)?;
+    let now = identity::load(&current.snapshots)?;
+    let Some((old, now)) = old.zip(now) else { return Ok(None) };
     let reached = identity::load_positions(&current.snapshots)?.own.zxid;
     let is_in_epoch = now.trust.is_trusted() && reached.epoch() == committed.epoch() && reached > committed;
     let is_confirmed = old.ensemble.is_same(&now.ensemble) && (is_in_epoch || now.lineage.confirms(committed));
@@ -91,7 +91,8 @@ pub(super) fn is_confirmed(kept: &DataDirs, current: &DataDirs) -> Result<Option
 
 /// Whether the tree has a znode of the snapshot, or the snapshot has none.
 fn is_related(file: &SnapshotFile, tree: &Tree) -> bool {
-    let (Ok(mut reader), mut znodes) = (SnapshotReader::open(&file.path), 0) else { return false };
+    let Ok(mut reader) = SnapshotReader::open(&file.path) else { return false };
+    let mut znodes = 0;
     while znodes < ZNODES_MAX {
         match reader.read() {
             Ok(Some(old)) if old.meta.czxid > Zxid::ZERO && old.path != CONFIG => {

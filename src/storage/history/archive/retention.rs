@@ -68,7 +68,7 @@ pub fn expire(dirs: &DataDirs, allowance: RetentionBudget, is_space_low: bool) -
         }
         let rank = newer.iter().filter(|reason| **reason == note.reason).count();
         newer.push(note.reason);
-        let first = note.tail_segment.filter(|_| note.reason == Reason::Truncation);
+        let first = if note.reason == Reason::Truncation { note.tail_segment } else { None };
         let is_tail = |file: &PathBuf| first.is_some() && segments::sequence_of(file) >= first;
         let (tail, earlier): (Vec<_>, Vec<_>) = kept.files(None)?.into_iter().partition(is_tail);
         tail_bytes += bytes(&tail);

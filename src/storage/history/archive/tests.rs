@@ -96,9 +96,15 @@ fn routine_histories_are_limited_and_evict_no_others() {
     identity::save_positions(dir.path(), &Positions::default(), false).unwrap();
     let keep = |reason, tail| Archive::create(&dirs, reason, tail)?.add(&needed_files(&dirs)?);
     let rare = [Reason::Replacement, Reason::Corruption, Reason::Restore, Reason::Conflict];
-    rare.into_iter().try_for_each(|reason| keep(reason, None)).unwrap();
-    (0..101).try_for_each(|_| keep(Reason::Truncation, Some(4))).unwrap();
-    (0..20).try_for_each(|_| keep(Reason::CatchUp, None)).unwrap();
+    for reason in rare {
+        keep(reason, None).unwrap();
+    }
+    for _ in 0..101 {
+        keep(Reason::Truncation, Some(4)).unwrap();
+    }
+    for _ in 0..20 {
+        keep(Reason::CatchUp, None).unwrap();
+    }
     for (is_space_low, catch_ups, whole_truncations) in [(false, 20, 3), (true, 0, 0)] {
         expire(&dirs, AMPLE, is_space_low).unwrap();
         assert_eq!(reasons(&dirs), [&rare[..], &[Reason::Truncation; 100], &vec![Reason::CatchUp; catch_ups]].concat());

@@ -111,7 +111,8 @@ impl Pen {
 
 impl OutlinePen for Pen {
     fn move_to(&mut self, x: f32, y: f32) {
-        (self.first, self.last) = (self.at(x, y), self.at(x, y));
+        self.first = self.at(x, y);
+        self.last = self.first;
     }
 
     fn line_to(&mut self, x: f32, y: f32) {
