@@ -208,15 +208,7 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         if missing.is_empty() {
             return Ok(sessions.into_iter().flatten().collect());
         }
-        // Sends all requests before it waits for answers, because the server makes the sessions durable together.
-        let dialled: Vec<_> = missing
-            .iter()
-            .map(|&i| (i, (i + failed_rounds) % servers.len()))
-            .map(|(i, server)| {
-                let address = servers[server].address(failed_rounds / servers.len());
-                (i, server, send_handshake(&servers[server], address, timeout_ms))
-            })
-            .collect();
+        let dialled = send_handshakes(servers, &missing, failed_rounds, timeout_ms);
         let deadline = (Instant::now() + answer_wait).min(progress + limit);
         let mut failed = None;
         let mut closed = false;
@@ -264,6 +256,23 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         thread::sleep(REDIAL_PAUSE);
         answer_wait = (answer_wait * 2).min(ANSWER_WAIT_MAX);
     }
+}
+
+/// Begins a handshake for each of the `missing` sessions. Returns them with the indexes of session and server. All
+/// requests precede the first reply, because the server makes the sessions durable together.
+fn send_handshakes(
+    servers: &[Server],
+    missing: &[usize],
+    failed_rounds: usize,
+    timeout_ms: u32,
+) -> Vec<(usize, usize, io::Result<(Stream, SessionHandshake)>)> {
+    let mut dialled = Vec::new();
+    for &i in missing {
+        let server = (i + failed_rounds) % servers.len();
+        let address = servers[server].address(failed_rounds / servers.len());
+        dialled.push((i, server, send_handshake(&servers[server], address, timeout_ms)));
+    }
+    dialled
 }
 
 /// Whether such an error means that no server listens.

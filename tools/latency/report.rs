@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use ringkeeper_tools::terminal::one_line;
 
 use crate::numbers::{STATISTICS, readable, thousands};
-use crate::results::{Command, FaultCounts, Latency, Replayed, Run, Sweep, us};
+use crate::results::{Command, FaultCounts, Latency, OpenLoop, Replayed, Run, Sweep, us};
 
 /// How a table shows latencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,18 +76,7 @@ pub fn text(run: &Run, units: Units) -> String {
     }
     if let Some(open_loop) = &run.open_loop {
         lines.push(format!("    {:<12}{}", "send lag", units.row(&open_loop.send_lag_us)));
-        let mut line = format!("  open loop     at most {} unanswered", thousands(open_loop.backlog_peak as f64));
-        if open_loop.held_back > 0 {
-            line += &format!(
-                "; {} went out late at the limit of {}",
-                thousands(open_loop.held_back as f64),
-                thousands(open_loop.backlog_limit as f64)
-            );
-        }
-        if open_loop.never_sent > 0 {
-            line += &format!("; {} were due and never sent, so the latencies are too good", open_loop.never_sent);
-        }
-        lines.push(line);
+        lines.push(open_loop_line(open_loop));
     }
     lines.push(format!(
         "  wire          {:.1} MB/s sent, {:.1} MB/s received",
@@ -115,6 +104,21 @@ pub fn text(run: &Run, units: Units) -> String {
     lines.extend(origin_lines(run));
     lines.extend(fault_lines(&run.faults));
     lines.join("\n") + "\n"
+}
+
+fn open_loop_line(open_loop: &OpenLoop) -> String {
+    let mut line = format!("  open loop     at most {} unanswered", thousands(open_loop.backlog_peak as f64));
+    if open_loop.held_back > 0 {
+        line += &format!(
+            "; {} went out late at the limit of {}",
+            thousands(open_loop.held_back as f64),
+            thousands(open_loop.backlog_limit as f64)
+        );
+    }
+    if open_loop.never_sent > 0 {
+        line += &format!("; {} were due and never sent, so the latencies are too good", open_loop.never_sent);
+    }
+    line
 }
 
 /// The table of a sweep, with a line per step.

@@ -3,7 +3,9 @@
 mod backup;
 
 use std::error::Error;
+use std::io;
 use std::ops::ControlFlow;
+use std::path::Path;
 
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
@@ -25,97 +27,132 @@ pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut out = Out::stdout();
     let mut verdict = Verdict::Fine;
     for path in &options.paths {
-        let mut dirs = DataDirs::at(path, None);
-        let path = if dirs.log == dirs.snapshots { path } else { &dirs.log };
-        dirs.snapshots = options.snapshots.as_deref().map_or(dirs.snapshots, directory);
-        let is_backup = coverage::is_backup(&dirs)?;
-        // A backup of one state has no log.
-        let files = if is_backup && apache_log::list(&dirs.log)?.is_empty() { Vec::new() } else { find_logs(path)? };
-        let mut progress = Progress::new(files.iter().map(LogFile::bytes).sum(), false);
-        let mut end = Survey::default();
-        let mut logs = Vec::new();
-        for file in &files {
-            let found = end.file(file, &mut |entry, _| {
-                progress.at(entry.end);
-                Ok(ControlFlow::Continue(()))
-            })?;
-            let found = found.unwrap_or_default();
-            progress.file_done(file.bytes());
-            if options.json {
-                out.json(&file_value(file, &found))?;
-            } else {
-                out.line(&file_line(file, &found))?;
-            }
-            logs.push((file, found));
-        }
-        drop(progress);
-        end.finish()?;
-        let transactions: u64 = logs.iter().map(|(_, found)| found.transactions).sum();
-        let ranges = is_backup.then(|| backup::check(&dirs, &logs, &mut end)).transpose()?;
-        if path.is_dir() && !is_backup {
-            let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
-            // An intact log needs no snapshots.
-            let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
-            let may_have_gap = snapshots.first().is_some_and(|newest| newest.zxid < begins_after);
-            if end.is_corrupt || may_have_gap {
-                end = check_as_a_start(&dirs, end)?;
-            }
-        }
-        if let Some(fork) = fork::find_among(&files)? {
-            let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
-            let what = format!("{fork}; a server that starts here uses the newer one");
-            end.add(parts.map_or(path, |file| &file.path), 0, Severity::Corruption, what)?;
-        }
-        if !end.is_corrupt
-            && open::is_data_dir(&dirs.snapshots)
-            && let Ok(plan) = open::inspect_without_tree(&dirs)
-            && let Some(why) = plan.verdict.at_least(Flaw::Blocked)
-        {
-            let (severity, what) = match plan.verdict.get(Flaw::Truncated) == Some(why) {
-                true => (Severity::Corruption, why.to_owned()),
-                false => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
-            };
-            end.add(path, 0, severity, what)?;
-        }
-        for finding in &end.findings {
-            if options.json {
-                out.json(&finding_value(finding))?;
-            } else {
-                out.line(&finding_line(finding))?;
-            }
-        }
-        if end.is_corrupt {
-            verdict = Verdict::Found;
-        }
-        let last = end.last.map(|zxid| zxid.to_string());
-        if options.json {
-            let mut summary = json!({
-                "summary": path.display().to_string(),
-                "files": files.len(),
-                "transactions": transactions,
-                "last": last,
-                "damaged": end.is_corrupt,
-                "findings": end.findings.len() as u64 + end.findings_left_out,
-            });
-            if let Some(ranges) = &ranges {
-                summary["ranges"] = ranges.iter().map(backup::Restorable::value).collect();
-            }
-            out.json(&summary)?;
-            continue;
-        }
-        if end.findings_left_out > 0 {
-            out.line(&format!("… and {} more", end.findings_left_out))?;
-        }
-        for range in ranges.iter().flatten() {
-            out.line(&range.line())?;
-        }
-        let state = if end.is_corrupt { "DAMAGED" } else { "ok" };
-        let last = last.map_or(String::new(), |last| format!(", the last is {last}"));
-        let all = counted(transactions, "transaction");
-        out.line(&format!("{state}: {all} in {}{last}", counted(files.len(), "file")))?;
+        verdict = verdict.max(verify(path, options, &mut out)?);
     }
     out.flush()?;
     Ok(verdict)
+}
+
+/// Checks one log, and prints the results.
+fn verify(path: &Path, options: &VerifyOptions, out: &mut Out) -> Result<Verdict, Box<dyn Error>> {
+    let mut dirs = DataDirs::at(path, None);
+    let path = if dirs.log == dirs.snapshots { path } else { &dirs.log };
+    dirs.snapshots = options.snapshots.as_deref().map_or(dirs.snapshots, directory);
+    let is_backup = coverage::is_backup(&dirs)?;
+    // A backup of one state has no log.
+    let files = if is_backup && apache_log::list(&dirs.log)?.is_empty() { Vec::new() } else { find_logs(path)? };
+    let mut progress = Progress::new(files.iter().map(LogFile::bytes).sum(), false);
+    let mut end = Survey::default();
+    let mut logs = Vec::new();
+    for file in &files {
+        let found = end.file(file, &mut |entry, _| {
+            progress.at(entry.end);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let found = found.unwrap_or_default();
+        progress.file_done(file.bytes());
+        if options.json {
+            out.json(&file_value(file, &found))?;
+        } else {
+            out.line(&file_line(file, &found))?;
+        }
+        logs.push((file, found));
+    }
+    drop(progress);
+    end.finish()?;
+    let transactions: u64 = logs.iter().map(|(_, found)| found.transactions).sum();
+    let ranges = is_backup.then(|| backup::check(&dirs, &logs, &mut end)).transpose()?;
+    if path.is_dir() && !is_backup {
+        let begins_after = end.needs_snapshot.or(files.first().map(|file| file.after)).unwrap_or_default();
+        // An intact log needs no snapshots.
+        let snapshots = snapshot::list_by_name(&dirs.snapshots).unwrap_or_default();
+        let may_have_gap = snapshots.first().is_some_and(|newest| newest.zxid < begins_after);
+        if end.is_corrupt || may_have_gap {
+            end = check_as_a_start(&dirs, end)?;
+        }
+    }
+    add_directory_findings(path, &dirs, &files, &mut end)?;
+    let report = Report { path, files: files.len(), transactions, survey: &end, ranges };
+    if options.json {
+        report.print_json(out)?;
+    } else {
+        report.print_text(out)?;
+    }
+    Ok(if end.is_corrupt { Verdict::Found } else { Verdict::Fine })
+}
+
+/// Adds what no single file shows: a fork, or the reason why a server does not trust the data.
+fn add_directory_findings(
+    path: &Path,
+    dirs: &DataDirs,
+    files: &[LogFile],
+    end: &mut Survey,
+) -> Result<(), Box<dyn Error>> {
+    if let Some(fork) = fork::find_among(files)? {
+        let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
+        let what = format!("{fork}; a server that starts here uses the newer one");
+        end.add(parts.map_or(path, |file| &file.path), 0, Severity::Corruption, what)?;
+    }
+    if !end.is_corrupt
+        && open::is_data_dir(&dirs.snapshots)
+        && let Ok(plan) = open::inspect_without_tree(dirs)
+        && let Some(why) = plan.verdict.at_least(Flaw::Blocked)
+    {
+        let (severity, what) = match plan.verdict.get(Flaw::Truncated) == Some(why) {
+            true => (Severity::Corruption, why.to_owned()),
+            false => (Severity::Note, format!("the log is intact, but a server does not trust the data: {why}")),
+        };
+        end.add(path, 0, severity, what)?;
+    }
+    Ok(())
+}
+
+/// The findings and the totals of one log.
+struct Report<'a> {
+    path: &'a Path,
+    files: usize,
+    transactions: u64,
+    survey: &'a Survey,
+    /// Set for a backup.
+    ranges: Option<Vec<backup::Restorable>>,
+}
+
+impl Report<'_> {
+    fn print_json(&self, out: &mut Out) -> io::Result<()> {
+        let survey = self.survey;
+        for finding in &survey.findings {
+            out.json(&finding_value(finding))?;
+        }
+        let mut summary = json!({
+            "summary": self.path.display().to_string(),
+            "files": self.files,
+            "transactions": self.transactions,
+            "last": survey.last.map(|zxid| zxid.to_string()),
+            "damaged": survey.is_corrupt,
+            "findings": survey.findings.len() as u64 + survey.findings_left_out,
+        });
+        if let Some(ranges) = &self.ranges {
+            summary["ranges"] = ranges.iter().map(backup::Restorable::value).collect();
+        }
+        out.json(&summary)
+    }
+
+    fn print_text(&self, out: &mut Out) -> io::Result<()> {
+        let survey = self.survey;
+        for finding in &survey.findings {
+            out.line(&finding_line(finding))?;
+        }
+        if survey.findings_left_out > 0 {
+            out.line(&format!("… and {} more", survey.findings_left_out))?;
+        }
+        for range in self.ranges.iter().flatten() {
+            out.line(&range.line())?;
+        }
+        let state = if survey.is_corrupt { "DAMAGED" } else { "ok" };
+        let last = survey.last.map_or(String::new(), |last| format!(", the last is {last}"));
+        let all = counted(self.transactions, "transaction");
+        out.line(&format!("{state}: {all} in {}{last}", counted(self.files, "file")))
+    }
 }
 
 /// Checks the log again, from the newest intact snapshot on. That finds a gap after the snapshot. It drops corruption

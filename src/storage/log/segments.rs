@@ -333,6 +333,13 @@ fn recover_through(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
     replay.mismatch.take().map_or(recovered, Err)
 }
 
+/// A replayed segment that has a link, and so is not a spare one.
+struct UsedSegment {
+    sequence: u64,
+    path: PathBuf,
+    end: SegmentLink,
+}
+
 fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result<Recovered, StorageError> {
     let start = replay.last();
     let segments = list(dir)?;
@@ -340,116 +347,167 @@ fn replay_segments(dir: &Path, replay: &mut Replay<'_>, through: Zxid) -> Result
     let needed = &segments[covered.len()..];
     let mut recovered = Recovered { filled: covered, ..Recovered::nothing(start) };
     let last_at_first = last_used(dir)?;
-    let mut last_used: Option<(u64, PathBuf, SegmentLink)> = None;
+    let mut last_used: Option<UsedSegment> = None;
     let mut ahead: Option<(PathBuf, io::Result<MappedFile>)> = None;
-    for (index, (sequence, path)) in needed.iter().enumerate() {
-        let sequence = *sequence;
-        let path = path.clone();
-        let (link, bytes) = read_head(sequence, &path)?;
-        if link.is_some() && Some(&path) > last_at_first.as_ref() {
+    for (index, &(sequence, ref path)) in needed.iter().enumerate() {
+        let (link, bytes) = read_head(sequence, path)?;
+        if link.is_some() && Some(path) > last_at_first.as_ref() {
             // A running server has begun it meanwhile.
             break;
         }
-        if let (Some(link), Some((number, _, end))) = (link, &last_used)
-            && link.zxid > end.zxid
-            && let Some(gone) = first_absent(dir, *number..sequence)
-        {
-            return Err(missing(gone, &path, link, end.zxid));
-        }
-        if let Some(link) = link.filter(|link| last_used.is_none() && link.zxid > start) {
-            let what = format!("the log begins after {}, but the snapshot ends at {start}", link.zxid);
-            return Err(corrupt(&path, 0, what));
+        if let Some(link) = link {
+            check_no_gap(dir, sequence, path, link, last_used.as_ref(), start)?;
         }
         replay.files.push(path.clone());
         let (next_path, next) = first_link_of(&needed[index + 1..])?.unzip();
         let (mapped, copied);
+        let wanted = bytes_to_read(link, bytes);
         let map: &[u8] = if replay.is_locked {
-            let opened = ahead.take_if(|(of, _)| *of == path).map(|(_, opened)| opened);
-            let opened = opened.unwrap_or_else(|| MappedFile::open(&path, bytes_to_read(link, bytes)));
-            mapped = opened.map_err(StorageError::io("map", &path))?;
+            let opened = ahead.take_if(|(of, _)| of == path).map(|(_, opened)| opened);
+            mapped = opened.unwrap_or_else(|| MappedFile::open(path, wanted)).map_err(StorageError::io("map", path))?;
             &mapped
         } else {
-            copied = read_start(&path, bytes_to_read(link, bytes)).map_err(StorageError::io("read", &path))?;
+            copied = read_start(path, wanted).map_err(StorageError::io("read", path))?;
             &copied
         };
-        let header = SegmentHeader::read(map).map_err(|what| corrupt(&path, 0, what.to_owned()))?;
-        if header.sequence() != sequence {
-            return Err(corrupt(&path, 0, format!("its header is that of segment {}", header.sequence())));
-        }
+        let header = read_header(path, map, sequence)?;
         // An observer may stop inside the segment, or use its transactions at once. So check the links first.
-        if let Some(link) = link.filter(|_| replay.observer.is_some()) {
-            let is_foreign = match (&last_used, next.filter(|_| next_path == Some(self::path(dir, sequence + 1)))) {
-                (Some((_, _, end)), _) => link != *end,
-                (None, Some(next)) => ends_elsewhere(map, &header, next),
-                (None, None) => false,
-            };
-            if is_foreign {
-                return Err(corrupt(&path, 0, "it does not fit the segments beside it".to_owned()));
-            }
+        if replay.observer.is_some()
+            && let Some(link) = link
+        {
+            let adjacent = if next_path == Some(self::path(dir, sequence + 1)) { next } else { None };
+            check_neighbours(path, map, &header, link, last_used.as_ref(), adjacent)?;
         }
         let begin = replay.last();
         let reads_ahead = replay.is_locked && next.is_some_and(|link| link.zxid < through);
         let Replayed { walk, first, applied } = thread::scope(|scope| {
             // Flushes bypass the page cache, so the replay would wait for the disk at each segment.
-            if let Some(next) = next_path.as_ref().filter(|_| reads_ahead) {
-                scope.spawn(|| {
-                    File::open(next.as_path()).iter().for_each(|file| readahead::prefetch(file, 0, AHEAD_BYTES_MAX));
-                    ahead = Some((next.clone(), MappedFile::open(next, u64::MAX)));
-                });
+            if reads_ahead && let Some(next) = &next_path {
+                scope.spawn(|| ahead = Some((next.clone(), map_ahead(next))));
             }
-            replay_segment(&path, map, (&header, next), replay)
+            replay_segment(path, map, (&header, next), replay)
         })?;
         recovered.applied += applied;
-        for CoveredCorruption { position, after, before } in walk.covered {
-            tracing::warn!(
-                "{} is damaged at byte {position}: the transactions between {after} and {before} cannot be read. The \
-                 server starts without them, because a snapshot contains them",
-                path.display()
-            );
-        }
-        let end = match walk.end {
-            End::Clean(end) => end,
-            End::Corrupt { link, proof, proof_zxid } => {
-                let what = format!(
-                    "the record after {} is corrupt, although it was durable, as the record of {proof_zxid} at byte {proof} proves",
-                    link.zxid
-                );
-                return Err(corrupt(&path, link.end, what));
-            }
-        };
+        let end = clean_end(path, &walk)?;
         let Some(previous) = walk.previous else {
             recovered.spares.push(SpareSegment { sequence, salt: header.salt(), bytes });
             continue;
         };
-        if let Some((number, path, link)) = last_used.as_ref().filter(|(_, _, link)| *link != previous) {
-            let what = format!(
-                "segment {number:x} ends at byte {} with {}, but segment {sequence:x} continues from byte {} with {}",
-                link.end, link.zxid, previous.end, previous.zxid
-            );
-            return Err(corrupt(path, link.end, what));
+        if let Some(last) = last_used.replace(UsedSegment { sequence, path: path.clone(), end }) {
+            check_continues(&last, sequence, previous)?;
+            recovered.ends.insert(last.sequence, last.end.end);
         }
-        // Prepared segments that were too small for a record, and were skipped. They must be empty, or else the links
-        // would not match.
-        let passed_over = recovered.spares.drain(..).map(|spare| SealedSegment {
-            sequence: spare.sequence,
-            before: previous.zxid,
-            last: previous.zxid,
-            bytes: spare.bytes,
-        });
-        recovered.filled.extend(passed_over);
+        seal_skipped_spares(&mut recovered, previous.zxid);
         // If Apache's server has run before this segment, the transactions between it and its link are in Apache's log.
         let after_apaches = first.filter(|first| begin > previous.zxid && *first > begin);
         let before = after_apaches.map_or(previous.zxid, |first| Zxid(first.0 - 1));
         recovered.filled.push(SealedSegment { sequence, before, last: end.zxid, bytes });
         recovered.end = end;
         recovered.torn = walk.torn.map(|zxid| (path.clone(), end.end, zxid));
-        let continued = last_used.replace((sequence, path, end));
-        recovered.ends.extend(continued.map(|(sequence, _, link)| (sequence, link.end)));
         if end.zxid >= through {
             break;
         }
     }
     Ok(recovered)
+}
+
+/// Errors: transactions are missing before the segment with this link. `start` is the end of the snapshot.
+fn check_no_gap(
+    dir: &Path,
+    sequence: u64,
+    path: &Path,
+    link: SegmentLink,
+    last_used: Option<&UsedSegment>,
+    start: Zxid,
+) -> Result<(), StorageError> {
+    if let Some(last) = last_used
+        && link.zxid > last.end.zxid
+        && let Some(gone) = first_absent(dir, last.sequence..sequence)
+    {
+        return Err(missing(gone, path, link, last.end.zxid));
+    }
+    if last_used.is_none() && link.zxid > start {
+        let what = format!("the log begins after {}, but the snapshot ends at {start}", link.zxid);
+        return Err(corrupt(path, 0, what));
+    }
+    Ok(())
+}
+
+/// Errors: a segment with this `link` does not continue `last_used`. The first one is compared with `next` instead, the
+/// link of the segment with the next number.
+fn check_neighbours(
+    path: &Path,
+    segment: &[u8],
+    header: &SegmentHeader,
+    link: SegmentLink,
+    last_used: Option<&UsedSegment>,
+    next: Option<SegmentLink>,
+) -> Result<(), StorageError> {
+    let is_foreign = match last_used {
+        Some(last) => link != last.end,
+        None => next.is_some_and(|next| ends_elsewhere(segment, header, next)),
+    };
+    if is_foreign {
+        return Err(corrupt(path, 0, "it does not fit the segments beside it".to_owned()));
+    }
+    Ok(())
+}
+
+/// Errors: the link of the segment `sequence` is not the end of `last`.
+fn check_continues(last: &UsedSegment, sequence: u64, link: SegmentLink) -> Result<(), StorageError> {
+    if last.end == link {
+        return Ok(());
+    }
+    let what = format!(
+        "segment {:x} ends at byte {} with {}, but segment {sequence:x} continues from byte {} with {}",
+        last.sequence, last.end.end, last.end.zxid, link.end, link.zxid
+    );
+    Err(corrupt(&last.path, last.end.end, what))
+}
+
+fn read_header(path: &Path, segment: &[u8], sequence: u64) -> Result<SegmentHeader, StorageError> {
+    let header = SegmentHeader::read(segment).map_err(|what| corrupt(path, 0, what.to_owned()))?;
+    if header.sequence() != sequence {
+        return Err(corrupt(path, 0, format!("its header is that of segment {}", header.sequence())));
+    }
+    Ok(header)
+}
+
+/// Maps a segment, and requests its beginning from the disk.
+fn map_ahead(path: &Path) -> io::Result<MappedFile> {
+    if let Ok(file) = File::open(path) {
+        readahead::prefetch(&file, 0, AHEAD_BYTES_MAX);
+    }
+    MappedFile::open(path, u64::MAX)
+}
+
+/// The end of a segment's records. Warns of corruption that a snapshot covers; any other is an error.
+fn clean_end(path: &Path, walk: &Walk) -> Result<SegmentLink, StorageError> {
+    for CoveredCorruption { position, after, before } in &walk.covered {
+        tracing::warn!(
+            "{} is damaged at byte {position}: the transactions between {after} and {before} cannot be read. The \
+             server starts without them, because a snapshot contains them",
+            path.display()
+        );
+    }
+    match walk.end {
+        End::Clean(end) => Ok(end),
+        End::Corrupt { link, proof, proof_zxid } => {
+            let what = format!(
+                "the record after {} is corrupt, although it was durable, as the record of {proof_zxid} at byte {proof} proves",
+                link.zxid
+            );
+            Err(corrupt(path, link.end, what))
+        }
+    }
+}
+
+/// Spare segments before a used one were too small for a record, and were skipped after the transaction `last`. They
+/// must be empty, or else the links would not match.
+fn seal_skipped_spares(recovered: &mut Recovered, last: Zxid) {
+    for SpareSegment { sequence, bytes, .. } in recovered.spares.drain(..) {
+        recovered.filled.push(SealedSegment { sequence, before: last, last, bytes });
+    }
 }
 
 /// Whether an intact segment has another end than the link of the next one names.

@@ -93,6 +93,22 @@ pub(super) struct Attempt {
     pub skipped: Vec<StorageError>,
 }
 
+/// The errors so far. The fields are those of [`Attempt`].
+#[derive(Default)]
+struct Errors {
+    refusal: Option<StorageError>,
+    failure: Option<StorageError>,
+    skipped: Vec<StorageError>,
+}
+
+/// The snapshot onto which the logs are replayed.
+struct BaseSnapshot {
+    loaded: Option<Loaded>,
+    /// See [`Recovery::borrowed`].
+    borrowed: Vec<PathBuf>,
+    took: Duration,
+}
+
 /// Changes no file. Fails only if the system denies access.
 pub(super) fn load(
     dirs: &DataDirs,
@@ -101,12 +117,24 @@ pub(super) fn load(
     watch: &mut dyn FnMut(&SnapshotFile, u64),
 ) -> Result<Attempt, StorageError> {
     let begin = Instant::now();
-    let mut skipped = Vec::new();
-    let mut borrowed = Vec::new();
-    let Options { is_locked, trust_empty, until, keep_history, ignores_digests, reads_before_snapshot, skips_tree } =
-        *options;
+    let mut errors = Errors::default();
+    let base = load_snapshot(dirs, sources, options, watch, &mut errors)?;
+    let mut state = replay_logs(dirs, sources, options, base, &mut errors)?;
+    state.took.all = begin.elapsed();
+    classify(dirs, state, errors)
+}
+
+/// Loads the newest intact snapshot, if there is one.
+fn load_snapshot(
+    dirs: &DataDirs,
+    sources: &mut Sources,
+    options: &Options,
+    watch: &mut dyn FnMut(&SnapshotFile, u64),
+    errors: &mut Errors,
+) -> Result<BaseSnapshot, StorageError> {
+    let Options { is_locked, trust_empty, until, skips_tree, .. } = *options;
     let settled = if is_locked { settle_logs(&dirs.log) } else { Ok(()) };
-    let snapshot_begin = Instant::now();
+    let begin = Instant::now();
     let loaded = thread::scope(|scope| {
         // Requests the log from the disk while the processor works on the snapshot.
         if is_locked {
@@ -117,29 +145,112 @@ pub(super) fn load(
             true => without_tree(file),
             false => snapshot::load_watched(file, |bytes| watch(file, bytes)),
         };
-        snapshot::load_newest(&mut sources.snapshots, until, &mut read, &mut skipped)
+        snapshot::load_newest(&mut sources.snapshots, until, &mut read, &mut errors.skipped)
     });
-    let snapshot_took = snapshot_begin.elapsed();
-    let (loaded, mut refusal) = match loaded {
-        Ok(None) if !trust_empty => (Ok(None), missing_files::check_log_alone(dirs).err()),
-        Ok(Some(loaded)) if is_without_log(&loaded, &dirs.log, sources)? => {
-            borrowed.push(loaded.file.path.clone());
-            (load_as_recorded(loaded, trust_empty).map(Some), None)
+    let mut base = BaseSnapshot { loaded: None, borrowed: Vec::new(), took: begin.elapsed() };
+    let loaded = match loaded {
+        Ok(None) if !trust_empty => {
+            errors.refusal = missing_files::check_log_alone(dirs).err();
+            Ok(None)
         }
-        loaded => (loaded, None),
+        Ok(Some(loaded)) if is_without_log(&loaded, &dirs.log, sources)? => {
+            base.borrowed.push(loaded.file.path.clone());
+            load_as_recorded(loaded, trust_empty).map(Some)
+        }
+        loaded => loaded,
     };
-    let (loaded, mut failure) = match settled.and(loaded) {
-        Ok(loaded) => (loaded, None),
-        Err(error) => (None, Some(error)),
-    };
-    // An epoch may begin after any transaction, so no zxid would show that earlier ones are missing.
-    if refusal.is_some() && apache_log::list(&dirs.log)?.first().is_some_and(|first| first.zxid.epoch() > 1) {
-        failure = refusal.take();
+    match settled.and(loaded) {
+        Ok(loaded) => base.loaded = loaded,
+        Err(error) => errors.failure = Some(error),
     }
+    // An epoch may begin after any transaction, so no zxid would show that earlier ones are missing.
+    if errors.refusal.is_some() && apache_log::list(&dirs.log)?.first().is_some_and(|first| first.zxid.epoch() > 1) {
+        errors.failure = errors.refusal.take();
+    }
+    Ok(base)
+}
+
+/// Applies the logs to the snapshot, unless loading that has failed.
+fn replay_logs(
+    dirs: &DataDirs,
+    sources: &Sources,
+    options: &Options,
+    base: BaseSnapshot,
+    errors: &mut Errors,
+) -> Result<Recovery, StorageError> {
+    let BaseSnapshot { loaded, mut borrowed, took } = base;
+    let Options { is_locked, trust_empty, skips_tree, .. } = *options;
     let fuzzy = loaded.as_ref().and_then(|it| Some((it.last_recorded?, it.file.path.clone())));
     let has_digest = loaded.as_ref().is_some_and(|it| it.has_digest);
     let begun = loaded.as_ref().map(|it| (it.file.path.clone(), SnapshotId { zxid: it.file.zxid, digest: it.digest }));
-    let mut data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
+    let data_tree = loaded.map_or_else(DataTree::new, |loaded| loaded.data_tree);
+    let from = data_tree.tree().zxid();
+    let mut replay = prepare_replay(data_tree, dirs, sources, options);
+    let begin = Instant::now();
+    let mut log = Recovered::nothing(from);
+    if errors.failure.is_none() {
+        let result = sources.replay(dirs, &mut replay);
+        if continues_snapshot(&result, &replay)
+            && !trust_empty
+            && sources.has_marker()
+            && let Some((path, begun)) = &begun
+        {
+            errors.refusal = snapshot_marker::check(dirs, &sources.snapshots, path, *begun).err();
+        }
+        match result {
+            Ok(result) => log = result,
+            Err(error) => errors.failure = Some(remedy::advise(error, dirs)),
+        }
+    }
+    if replay.from_apache > 0 {
+        borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
+    }
+    if !is_locked && !skips_tree && !replay.has_digests && !sources.is_replacement() {
+        check_against_log(&mut replay, &list_logs(&dirs.log)?);
+    }
+    let mut data_tree = replay.data_tree;
+    if let Some(last) = replay.skimmed {
+        data_tree = data_tree.begin_at(last);
+    }
+    let zxid = data_tree.tree().zxid();
+    let mut recent = replay.recent.unwrap_or_else(|| RecentChanges::new(from));
+    if let Some((last, path)) = fuzzy {
+        // The replay skips changes that a snapshot of Apache's already contains.
+        if last > from {
+            recent.mark_incomplete(last);
+        }
+        if last > zxid && !trust_empty && errors.failure.is_none() {
+            errors.failure = Some(unreached(path, last, zxid));
+        }
+    }
+    data_tree.forget_digests();
+    Ok(Recovery {
+        data_tree,
+        log,
+        snapshot: from,
+        begun,
+        borrowed,
+        history: replay.history,
+        recent,
+        differs_since: replay.differs_since,
+        has_digests: has_digest || replay.has_digests,
+        continuity: replay.continuity,
+        files: replay.files,
+        took: RecoveryTimes { snapshot: took, logs: begin.elapsed(), txns: replay.applied, ..Default::default() },
+    })
+}
+
+/// Whether ringkeeper's log has transactions after the snapshot, even if they are corrupt.
+fn continues_snapshot(result: &Result<Recovered, StorageError>, replay: &Replay<'_>) -> bool {
+    match result {
+        Ok(_) => replay.applied > replay.from_apache,
+        Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
+        Err(error) => error.is_corruption(),
+    }
+}
+
+fn prepare_replay<'a>(mut data_tree: DataTree, dirs: &DataDirs, sources: &Sources, options: &Options) -> Replay<'a> {
+    let Options { is_locked, until, keep_history, ignores_digests, reads_before_snapshot, skips_tree, .. } = *options;
     let from = data_tree.tree().zxid();
     let recent = reads_before_snapshot.then(|| match sources.has_log(Side::Native) {
         true => recent_changes::before(&mut data_tree, &dirs.log),
@@ -152,60 +263,12 @@ pub(super) fn load(
     replay.is_locked = is_locked;
     replay.recent = recent;
     replay.skimmed = skips_tree.then_some(from);
-    let logs_begin = Instant::now();
-    let mut log = Recovered::nothing(from);
-    if failure.is_none() {
-        let result = sources.replay(dirs, &mut replay);
-        let log_goes_on = match &result {
-            Ok(_) => replay.applied > replay.from_apache,
-            Err(StorageError::Missing { path, .. }) if apache_log::is_log(path) => false,
-            Err(error) => error.is_corruption(),
-        };
-        if let Some((path, begun)) = begun.as_ref().filter(|_| log_goes_on && !trust_empty && sources.has_marker()) {
-            refusal = snapshot_marker::check(dirs, &sources.snapshots, path, *begun).err();
-        }
-        match result {
-            Ok(result) => log = result,
-            Err(error) => failure = Some(remedy::advise(error, dirs)),
-        }
-    }
-    if replay.from_apache > 0 {
-        borrowed.extend(apache_log::later_than(&dirs.log, from)?.into_iter().map(|log| log.path));
-    }
-    if !is_locked && !skips_tree && !replay.has_digests && !sources.is_replacement() {
-        check_against_log(&mut replay, &list_logs(&dirs.log)?);
-    }
-    let has_digests = has_digest || replay.has_digests;
-    let Replay { mut data_tree, history, recent, differs_since, continuity, skimmed, files, applied, .. } = replay;
-    if let Some(last) = skimmed {
-        data_tree = data_tree.begin_at(last);
-    }
-    let zxid = data_tree.tree().zxid();
-    let mut recent = recent.unwrap_or_else(|| RecentChanges::new(from));
-    // The replay skips changes that a snapshot of Apache's already contains.
-    for (last, _) in fuzzy.iter().filter(|(last, _)| *last > from) {
-        recent.mark_incomplete(*last);
-    }
-    data_tree.forget_digests();
-    let fuzzy = fuzzy.filter(|(last, _)| *last > zxid && !trust_empty);
-    let failure = failure.or(fuzzy.map(|(last, path)| unreached(path, last, zxid)));
-    let took =
-        RecoveryTimes { all: begin.elapsed(), snapshot: snapshot_took, logs: logs_begin.elapsed(), txns: applied };
-    let snapshot = from;
-    let state = Recovery {
-        data_tree,
-        log,
-        snapshot,
-        begun,
-        borrowed,
-        history,
-        recent,
-        differs_since,
-        has_digests,
-        continuity,
-        files,
-        took,
-    };
+    replay
+}
+
+/// Denied access is an error of the caller. All other errors describe the files, and are part of the result.
+fn classify(dirs: &DataDirs, state: Recovery, errors: Errors) -> Result<Attempt, StorageError> {
+    let Errors { refusal, failure, skipped } = errors;
     match (refusal, failure) {
         (Some(error), _) | (_, Some(error)) if error.is_denial() => Err(error),
         (None, None) => tell(dirs, &state).map(|()| Attempt { state, refusal: None, failure: None, skipped }),

@@ -75,22 +75,7 @@ pub fn check(
     }
     ranges.sort_by_key(|range| range.first);
 
-    let mut losses: Vec<String> = record.ranges.iter().flat_map(|recorded| lost_parts(recorded, &ranges)).collect();
-    if losses.is_empty() {
-        // Without a record, only a log shows that the backup has had a state. Pruning may leave one that is too old.
-        let ends = logs.iter().filter_map(|(file, found)| Some((file, found.last?)));
-        let unusable = ends.filter(|(_, last)| *last > oldest.zxid && !contains(&ranges, *last));
-        losses.extend(unusable.map(|(file, last)| format!("up to {last} in {}", file.path.display())));
-    }
-    for loss in losses {
-        survey.add(dir, 0, Severity::Corruption, format!("the states {loss} cannot be restored"))?;
-    }
-    if record.ranges.first().is_some_and(|recorded| !contains(&ranges, recorded.first) && recorded.first < oldest.zxid)
-        && let Some((log, _)) = logs.first()
-    {
-        let what = "its snapshot is gone. If you have pruned that on purpose, remove this log too";
-        survey.add(&log.path, 0, Severity::Note, what.to_owned())?;
-    }
+    check_losses(dir, logs, &record, &ranges, oldest.zxid, survey)?;
     if !survey.is_corrupt {
         for what in ranges.windows(2).filter_map(|pair| describe_gap(pair[0].last, pair[1].first, &record)) {
             survey.add(dir, 0, Severity::Note, what)?;
@@ -111,6 +96,34 @@ pub fn check(
         until_ms: record.until_ms(last).or_else(|| timeline.time_of(last)),
     };
     Ok(ranges.iter().map(with_times).collect())
+}
+
+/// Adds findings for the states that the backup has had, but `ranges` lack. `oldest` is its oldest snapshot.
+fn check_losses(
+    dir: &Path,
+    logs: &[(&LogFile, FileSurvey)],
+    record: &Coverage,
+    ranges: &[Range],
+    oldest: Zxid,
+    survey: &mut Survey,
+) -> Result<(), StorageError> {
+    let mut losses: Vec<String> = record.ranges.iter().flat_map(|recorded| lost_parts(recorded, ranges)).collect();
+    if losses.is_empty() {
+        // Without a record, only a log shows that the backup has had a state. Pruning may leave one that is too old.
+        let ends = logs.iter().filter_map(|(file, found)| Some((file, found.last?)));
+        let unusable = ends.filter(|(_, last)| *last > oldest && !contains(ranges, *last));
+        losses.extend(unusable.map(|(file, last)| format!("up to {last} in {}", file.path.display())));
+    }
+    for loss in losses {
+        survey.add(dir, 0, Severity::Corruption, format!("the states {loss} cannot be restored"))?;
+    }
+    if record.ranges.first().is_some_and(|recorded| !contains(ranges, recorded.first) && recorded.first < oldest)
+        && let Some((log, _)) = logs.first()
+    {
+        let what = "its snapshot is gone. If you have pruned that on purpose, remove this log too";
+        survey.add(&log.path, 0, Severity::Note, what.to_owned())?;
+    }
+    Ok(())
 }
 
 /// A log gets its name in a backup only when it is complete, so an incomplete record is no torn write.

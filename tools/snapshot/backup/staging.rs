@@ -75,24 +75,8 @@ impl Staging {
         let mut ranges = server.timeline.walk(known, wanted, &mut |step| match step {
             Step::Txn(zxid, payload) => writer.append(zxid, payload),
             Step::State(state) => {
-                let zxid = state.tree().zxid();
-                let origin = match earlier.as_deref_mut() {
-                    Some(earlier) if earlier.end() == zxid && earlier.is_output => return Ok(()),
-                    Some(earlier) if earlier.end() == zxid => &earlier.timeline,
-                    Some(earlier) => {
-                        earlier.meet(state);
-                        &server.timeline
-                    }
-                    None => &server.timeline,
-                };
-                writer.end_file()?;
-                // This transaction tells since when the state holds. After a gap, it would seem to continue the log.
-                if std::mem::take(&mut is_empty)
-                    && let Some(entry) = origin.last_change(zxid).last()
-                {
-                    writer.append(entry.zxid, &entry.payload)?;
-                }
-                self.save(state, server, origin)
+                let Some(origin) = origin_of(state, earlier.as_deref_mut(), server) else { return Ok(()) };
+                self.begin_range(&mut writer, state, server, origin, std::mem::take(&mut is_empty))
             }
             Step::End(state) => {
                 let is_last = state.tree().zxid() == last && Fingerprint::of(state).has_same_data(&server.last);
@@ -109,7 +93,9 @@ impl Staging {
         if is_loadable && end.max(ranges.last().map(|range| range.last)) < Some(last) {
             // The logged digest goes with the state, so that a restore from the backup warns too.
             writer.end_file()?;
-            server.timeline.last_change(last).iter().try_for_each(|entry| writer.append(entry.zxid, &entry.payload))?;
+            for entry in server.timeline.last_change(last) {
+                writer.append(entry.zxid, &entry.payload)?;
+            }
             save_last()?;
             ranges.push(Range { first: last, last, ..Range::default() });
         }
@@ -132,6 +118,23 @@ impl Staging {
         }
         self.logs = logs;
         Ok(ranges)
+    }
+
+    /// Begins a range with the snapshot of `state`, which comes from `origin`. `is_first` is set if the backup is empty.
+    fn begin_range(
+        &self,
+        writer: &mut ApacheLogsWriter,
+        state: &DataTree,
+        server: &ServerData,
+        origin: &Timeline,
+        is_first: bool,
+    ) -> Result<(), StorageError> {
+        writer.end_file()?;
+        // This transaction shows since when the state holds. After a gap, it would seem to continue the log.
+        if is_first && let Some(entry) = origin.last_change(state.tree().zxid()).last() {
+            writer.append(entry.zxid, &entry.payload)?;
+        }
+        self.save(state, server, origin)
     }
 
     /// Whether neither the backup nor this run has a snapshot of `zxid` or later.
@@ -192,5 +195,22 @@ impl Drop for Staging {
             // This fails unless it is empty.
             let _ = fs::remove_dir(files::parent(&self.dir));
         }
+    }
+}
+
+/// The timeline that has the state with which a range begins. `None` if the backup has that state already.
+fn origin_of<'a>(
+    state: &DataTree,
+    earlier: Option<&'a mut EarlierBackup>,
+    server: &'a ServerData,
+) -> Option<&'a Timeline> {
+    let Some(earlier) = earlier else { return Some(&server.timeline) };
+    if earlier.end() != state.tree().zxid() {
+        earlier.meet(state);
+        Some(&server.timeline)
+    } else if earlier.is_output {
+        None
+    } else {
+        Some(&earlier.timeline)
     }
 }
