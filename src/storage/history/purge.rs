@@ -51,8 +51,11 @@ pub fn find_purgeable(dirs: &DataDirs, keep: usize, by: Purger) -> Result<Purgea
     }
     let Some(&oldest) = staying.last() else { return Ok(found) };
     found.files = apache_log::older_than(&dirs.log, oldest)?;
-    let is_old = |file: &SnapshotFile| file.zxid < oldest || planted::is(Bug::SnapshotsPurgedTooEarly);
-    found.files.extend(snapshots.into_iter().filter(is_old).map(|file| file.path));
+    let mut old: Vec<_> = snapshots.iter().filter(|file| file.zxid < oldest).collect();
+    if planted::is(Bug::SnapshotsPurgedTooEarly) {
+        old = snapshots.iter().collect();
+    }
+    found.files.extend(old.into_iter().map(|file| file.path.clone()));
     let budget = RetentionBudget { snapshots: keep.saturating_sub(staying.len()), bytes: 0 };
     found.files.extend(archive::surplus(dirs, budget)?);
     Ok(found)

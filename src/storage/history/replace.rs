@@ -81,23 +81,36 @@ pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
     if planted::is(Bug::MarkerRemovedFirst) {
         rename()?;
     }
-    let others = snapshot::list_by_name(&dirs.snapshots)?.into_iter().filter(|file| file.path != snapshot);
-    for file in others.filter(|_| !planted::is(Bug::NewerSnapshotKept)) {
+    let mut snapshots = snapshot::list_by_name(&dirs.snapshots)?;
+    snapshots.retain(|file| file.path != snapshot);
+    if planted::is(Bug::NewerSnapshotKept) {
+        snapshots.clear();
+    }
+    for file in snapshots {
         files::remove(&file.path)?;
     }
-    // Deletes from the newest to the oldest, so that a crash leaves no gap.
-    for (_, path) in segments::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::StaleLogKept)) {
-        files::remove(&path)?;
+    let mut native_logs = segments::list(&dirs.log)?;
+    if planted::is(Bug::StaleLogKept) {
+        native_logs.clear();
     }
-    for file in apache_log::list(&dirs.log)?.into_iter().rev().filter(|_| !planted::is(Bug::ConvertedLogKept)) {
+    // Deletes from the newest to the oldest, so that a crash leaves no gap.
+    for (_, path) in native_logs.iter().rev() {
+        files::remove(path)?;
+    }
+    let mut apache_logs = apache_log::list(&dirs.log)?;
+    if planted::is(Bug::ConvertedLogKept) {
+        apache_logs.clear();
+    }
+    for file in apache_logs.iter().rev() {
         files::remove(&file.path)?;
     }
     files::sync_dir(&dirs.log)?;
     snapshot_marker::forget_which(&dirs.snapshots)?;
     clear_in_doubt(&dirs.snapshots)?;
-    if !planted::is(Bug::MarkerRemovedFirst) {
-        rename()?;
+    if planted::is(Bug::MarkerRemovedFirst) {
+        return files::sync_dir(&dirs.snapshots);
     }
+    rename()?;
     files::sync_dir(&dirs.snapshots)
 }
 

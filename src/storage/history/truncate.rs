@@ -146,7 +146,12 @@ fn unshare(path: &Path, bytes: u64) -> Result<(), StorageError> {
 /// Truncates a segment to `bytes`, and zeroes it from `end` on.
 fn shorten(path: &Path, end: u64, bytes: u64) -> io::Result<()> {
     let file = files::open(path, OpenOptions::new().read(true).write(true))?;
-    let sync = || if planted::is(Bug::CutNotDurable) { Ok(()) } else { files::sync_data(&file, path) };
+    let sync = || {
+        if planted::is(Bug::CutNotDurable) {
+            return Ok(());
+        }
+        files::sync_data(&file, path)
+    };
     file.set_len(bytes)?;
     sync()?;
     let mut rest = vec![0; (bytes - end) as usize];

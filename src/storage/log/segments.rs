@@ -163,7 +163,10 @@ pub fn make(
     let old = segment.recycled.map(|sequence| path(dir, sequence));
     let spare = SpareSegment { sequence: segment.sequence, salt, bytes: segment.bytes };
     let made = prepare_with(dir, spare, old.as_deref(), has_time);
-    let flushed = if planted::is(Bug::WrongDirectoryFlushed) { &dirs.snapshots } else { dir };
+    let mut flushed = dir;
+    if planted::is(Bug::WrongDirectoryFlushed) {
+        flushed = &dirs.snapshots;
+    }
     let made = made.and_then(|spare| files::sync_dir(flushed).map(|()| spare));
     let is_old_there = made.is_err() && old.is_some_and(|old| old.exists());
     (made, is_old_there)

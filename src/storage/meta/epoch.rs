@@ -31,12 +31,14 @@ use crate::fs::files;
 pub fn load(dir: &Path, last: Zxid) -> Result<Epochs, StorageError> {
     let implied = Epoch(last.epoch());
     let noted = read(&dir.join(CURRENT_EPOCH))?;
-    let current = noted.unwrap_or(implied);
-    if current < implied && planted::is(Bug::EpochBehindRefused) {
-        let what = format!("the current epoch, {current}, is older than the last zxid, {last}");
+    let current = noted.unwrap_or(implied).max(implied);
+    if planted::is(Bug::EpochBehindRefused)
+        && let Some(noted) = noted
+        && noted < implied
+    {
+        let what = format!("the current epoch, {noted}, is older than the last zxid, {last}");
         return Err(corrupt(&dir.join(CURRENT_EPOCH), what));
     }
-    let current = current.max(implied);
     let accepted = read(&dir.join(ACCEPTED_EPOCH))?.unwrap_or(implied.max(current));
     if accepted < current && noted.is_none_or(|noted| noted <= accepted) {
         return Err(StorageError::Unsupported {

@@ -63,7 +63,11 @@ impl CatchUp {
             }
             found.last = entry.zxid;
         }
-        if found.last != after && !planted::is(Bug::StoredDiffUnchecked) {
+        let mut is_in_log = found.last == after;
+        if planted::is(Bug::StoredDiffUnchecked) {
+            is_in_log = true;
+        }
+        if !is_in_log {
             let what = format!("{after} is not in the log, although {} and a later one are", found.last);
             return Err(found.corrupt(what));
         }
