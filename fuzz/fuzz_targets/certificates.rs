@@ -29,7 +29,7 @@ fuzz_target!(|data: &[u8]| {
     let _ = TRUST.path(&shown, std::slice::from_ref(&shown), now);
     let _ = files::parse(data.to_vec());
     if let Ok((_, parsed)) = parse_x509_certificate(data) {
-        let _ = list::points(&parsed);
+        let _ = list::distribution_points(&parsed);
         let _ = ocsp::responders(&parsed);
         if let Some(id) = ocsp::CertificateId::new(&parsed, parsed.public_key().raw) {
             let _ = id.read(data, &parsed, now.as_secs() as i64, TRUST.algorithms());

@@ -76,7 +76,7 @@ pub(crate) const ARCHIVE_NOTE: &str = "kept.json";
 pub(crate) const LATER_SNAPSHOTS: &str = "later-snapshots";
 pub(crate) const BEFORE_APACHE: &str = "before-apache";
 
-// Kept histories of earlier releases.
+// Archives of earlier releases.
 pub(crate) const SET_ASIDE: &str = "set-aside";
 pub(crate) const BEFORE_TRUNCATION: &str = "before-truncation";
 pub const BEFORE_RESTORE: &str = "before-restore";

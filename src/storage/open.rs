@@ -139,7 +139,7 @@ pub fn recover(dirs: &DataDirs, options: &Options) -> Result<Recovery, StorageEr
 fn inspect_once(dirs: &DataDirs, options: &Options, watch: &mut Watch<'_>) -> Result<Plan, StorageError> {
     // These come first, so that they are never ahead of a running server's log.
     let records = Records::read(dirs)?;
-    let marked = snapshot_marker::noted(&dirs.snapshots).first().map(|noted| noted.zxid);
+    let marked = snapshot_marker::recorded(&dirs.snapshots).first().map(|noted| noted.zxid);
     let mut sources = Sources::find(dirs)?;
     let attempt = load::load(dirs, &mut sources, options, watch)?;
     let evidence = records.evidence(dirs, &sources, &attempt.state)?;

@@ -74,9 +74,9 @@ mod tests {
             continue_log(dir.path(), (1..=100).map(|zxid| (Zxid(zxid), payload(zxid))));
             let (_, segment) = segments::list(dir.path()).unwrap().into_iter().nth_back(from_end).unwrap();
             fs::File::options().write(true).open(segment).unwrap().write_all_at(b"corrupt", at).unwrap();
-            let said = refusal(&DataDirs::same(dir.path()));
-            assert_eq!(said.contains("put back a copy"), is_advised, "{said}");
-            assert_eq!(said.contains("This is the current segment"), !is_advised, "{said}");
+            let message = refusal(&DataDirs::same(dir.path()));
+            assert_eq!(message.contains("put back a copy"), is_advised, "{message}");
+            assert_eq!(message.contains("This is the current segment"), !is_advised, "{message}");
         }
     }
 
@@ -86,18 +86,18 @@ mod tests {
         let snapshots = TempDir::named("remedy-snapshots");
         let missing = segments::path(log.path(), 2);
         fs::remove_file(&missing).unwrap();
-        let said = refusal(&DataDirs { snapshots: snapshots.path().to_owned(), log: log.path().to_owned() });
-        assert!(said.starts_with(&format!("{} is missing", missing.display())), "{said}");
+        let message = refusal(&DataDirs { snapshots: snapshots.path().to_owned(), log: log.path().to_owned() });
+        assert!(message.starts_with(&format!("{} is missing", missing.display())), "{message}");
         let command = format!("--dry-run --snapshots {} {}`", snapshots.path().display(), log.path().display());
-        assert!(said.contains("put back a copy") && said.contains(&command), "{said}");
+        assert!(message.contains("put back a copy") && message.contains(&command), "{message}");
     }
 
     #[test]
     fn no_repair_is_advised_without_the_first_segment() {
         let dir = directory_of("remedy-first", 1..=120, &[2]);
         fs::remove_file(segments::path(dir.path(), 1)).unwrap();
-        let said = refusal(&DataDirs::same(dir.path()));
-        assert!(said.contains("or a snapshot") && !said.contains("repair"), "{said}");
-        assert!(said.contains(&format!("move {}/ringlog.* to", dir.path().display())), "{said}");
+        let message = refusal(&DataDirs::same(dir.path()));
+        assert!(message.contains("or a snapshot") && !message.contains("repair"), "{message}");
+        assert!(message.contains(&format!("move {}/ringlog.* to", dir.path().display())), "{message}");
     }
 }

@@ -287,7 +287,7 @@ pub struct Loaded {
 /// With `until`, also skips snapshots that may contain later transactions.
 ///
 /// People rename an old snapshot so that it is the newest. Under that name it would hide the log, and Apache's server
-/// would load it instead of later ones. So it gets its own zxid in `files`, for [`give_own_name`].
+/// would load it instead of later ones. So it gets its own zxid in `files`, for [`rename_to_own_zxid`].
 pub(crate) fn load_newest(
     files: &mut [SnapshotFile],
     until: Option<Zxid>,
@@ -330,7 +330,7 @@ pub(crate) fn load_newest(
 }
 
 /// Renames a snapshot whose name has another zxid, unless that name is taken.
-pub(crate) fn give_own_name(file: &SnapshotFile) -> Result<(), StorageError> {
+pub(crate) fn rename_to_own_zxid(file: &SnapshotFile) -> Result<(), StorageError> {
     let own = own_name(file, file.zxid);
     if of_name(&file.path).is_none_or(|(named, _)| named == file.zxid) || own.exists() {
         return Ok(());

@@ -73,12 +73,12 @@ impl Timeline {
         let mut parts = vec![present];
         let mut catch_ups = archive::predecessors(dirs)?;
         let mut restores = archive::list(dirs)?;
-        restores.retain(|kept| kept.note.is_some_and(|note| note.reason == Reason::Restore));
+        restores.retain(|archive| archive.note.is_some_and(|note| note.reason == Reason::Restore));
         while let Some(begin) = parts[0].sources.snapshots.last().map(|oldest| oldest.zxid.min(parts[0].through)) {
             // Only restored states have the last zxid of an epoch.
             let older = match begin.counter() {
-                u32::MAX => restores.pop().map(|kept| Part::before_restore(kept.dirs, begin)),
-                _ => catch_ups.pop().map(|kept| Part::open(kept.dirs, kept.through.min(begin))),
+                u32::MAX => restores.pop().map(|archive| Part::before_restore(archive.dirs, begin)),
+                _ => catch_ups.pop().map(|archive| Part::open(archive.dirs, archive.through.min(begin))),
             };
             // The server may be removing it.
             let Some(Ok(older)) = older else { break };

@@ -94,7 +94,7 @@ fn faults_of(failure: Failure) -> Faults {
     match &failure {
         Failure::Refused(err, _) => {
             faults.refused(Kind::Recipe, *err);
-            faults.say(failure.to_string());
+            faults.add_message(failure.to_string());
         }
         Failure::Wrong(_) => faults.wrong(|| failure.to_string()),
         Failure::Lost(_) => {
@@ -187,7 +187,7 @@ impl<'a> Tasks<'a> {
 impl Workload<i32> for Tasks<'_> {
     fn on_reply(&mut self, io: &mut Io, i: usize, op: i32, header: ReplyHeader, body: &[u8]) -> Completed {
         if op == OpCode::CloseSession as i32 {
-            io.hang_up(i);
+            io.disconnect(i);
         }
         self.clients[i].on_reply(header.err, body);
         self.advance(io, i)

@@ -15,8 +15,8 @@ use crate::sweep;
 const ATTEMPTS_MAX: usize = 30;
 
 /// Runs the load of `arguments` against a test server with this behaviour.
-fn run(mood: Misbehaviour, arguments: &str) -> Outcome {
-    run_on(&start(mood, 1024).to_string(), arguments)
+fn run(misbehaviour: Misbehaviour, arguments: &str) -> Outcome {
+    run_on(&start(misbehaviour, 1024).to_string(), arguments)
 }
 
 fn run_on(servers: &str, arguments: &str) -> Outcome {
@@ -25,13 +25,13 @@ fn run_on(servers: &str, arguments: &str) -> Outcome {
 
 /// Repeats a load until it has seen a whole [`STALL`] without replies. A generator that loses its core reads the last
 /// reply before the stall late, and so sees a shorter gap.
-fn run_with_gap(mood: Misbehaviour, arguments: &str) -> Outcome {
+fn run_with_gap(misbehaviour: Misbehaviour, arguments: &str) -> Outcome {
     let stall_ns = STALL.as_nanos() as u64;
     let is_whole = |outcome: &Outcome| {
         let outage = &outcome.recovery.outage;
         outcome.summary.longest_gap.length_ns >= stall_ns && (outage.is_empty() || outage.min() >= stall_ns / 10 * 9)
     };
-    (0..ATTEMPTS_MAX).map(|_| run(mood, arguments)).find(is_whole).expect("the stall is a gap")
+    (0..ATTEMPTS_MAX).map(|_| run(misbehaviour, arguments)).find(is_whole).expect("the stall is a gap")
 }
 
 fn options(servers: &str, arguments: &str) -> Options {

@@ -146,12 +146,12 @@ impl Server {
 
     /// The version in the answer to `srvr`, without the time of the build. `None` if the server does not tell it.
     pub fn version(&self) -> Option<String> {
-        let line = self.ask("srvr")?.next()?;
+        let line = self.four_letter_word("srvr")?.next()?;
         Some(line.split_once(" version: ")?.1.split(',').next()?.trim().to_owned())
     }
 
     /// The lines of the answer to a four-letter word.
-    pub fn ask(&self, word: &str) -> Option<impl Iterator<Item = String>> {
+    pub fn four_letter_word(&self, word: &str) -> Option<impl Iterator<Item = String>> {
         const ANSWER_BYTES_MAX: u64 = 1 << 20;
         let stream = self.addresses.iter().find_map(|at| TcpStream::connect_timeout(at, CONNECT_WAIT).ok())?;
         stream.set_read_timeout(Some(CONNECT_WAIT)).ok()?;
@@ -186,7 +186,7 @@ impl Server {
     }
 
     /// Remembers the address that has answered a handshake.
-    pub fn answers_at(&self, address: SocketAddr) {
+    pub fn remember_address(&self, address: SocketAddr) {
         // Another connection may have set it already.
         let _ = self.answered.set(address);
     }
@@ -200,9 +200,9 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
     let mut failed_rounds = 0;
     let mut progress = Instant::now();
     let addresses = servers.iter().map(|server| server.addresses.len()).max().unwrap_or(1);
-    let mut is_anyone_there = servers.iter().any(|server| server.answered.get().is_some());
-    let asked_for = Duration::from_millis(timeout_ms.into());
-    let mut limit = if is_anyone_there || asked_for.is_zero() { DIAL_LIMIT } else { asked_for };
+    let mut is_any_listening = servers.iter().any(|server| server.answered.get().is_some());
+    let session_timeout = Duration::from_millis(timeout_ms.into());
+    let mut limit = if is_any_listening || session_timeout.is_zero() { DIAL_LIMIT } else { session_timeout };
     loop {
         let missing: Vec<usize> = (0..count).filter(|&i| sessions[i].is_none()).take(HANDSHAKES_AT_ONCE).collect();
         if missing.is_empty() {
@@ -217,17 +217,17 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
             match begun.and_then(|(stream, handshake)| receive_handshake(stream, handshake, server, deadline)) {
                 Ok(session) => {
                     if let Ok(address) = session.stream.tcp().peer_addr() {
-                        servers[server].answers_at(address);
+                        servers[server].remember_address(address);
                     }
                     sessions[i] = Some(session);
                     progress = Instant::now();
-                    is_anyone_there = true;
+                    is_any_listening = true;
                     limit = DIAL_LIMIT;
                 }
                 Err(last) => {
-                    is_anyone_there |= !is_absence(last.kind());
+                    is_any_listening |= !is_unreachable(last.kind());
                     closed |= is_closed_by_server(last.kind());
-                    late |= !is_closed_by_server(last.kind()) && !is_absence(last.kind());
+                    late |= !is_closed_by_server(last.kind()) && !is_unreachable(last.kind());
                     failed = Some(last);
                 }
             }
@@ -242,7 +242,7 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         }
         let why = if last.kind() == io::ErrorKind::PermissionDenied || is_other {
             DialFailure::Refused
-        } else if !is_anyone_there && failed_rounds >= servers.len() * addresses {
+        } else if !is_any_listening && failed_rounds >= servers.len() * addresses {
             DialFailure::Absent
         } else if opened > 0 && closed && !late && progress.elapsed() >= FULL_WAIT {
             DialFailure::Full(opened)
@@ -258,6 +258,8 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
     }
 }
 
+type BegunHandshake = (Socket<TcpStream>, SessionHandshake);
+
 /// Begins a handshake for each of the `missing` sessions. Returns them with the indexes of session and server. All
 /// requests precede the first reply, because the server makes the sessions durable together.
 fn send_handshakes(
@@ -265,7 +267,7 @@ fn send_handshakes(
     missing: &[usize],
     failed_rounds: usize,
     timeout_ms: u32,
-) -> Vec<(usize, usize, io::Result<(Stream, SessionHandshake)>)> {
+) -> Vec<(usize, usize, io::Result<BegunHandshake>)> {
     let mut dialled = Vec::new();
     for &i in missing {
         let server = (i + failed_rounds) % servers.len();
@@ -276,16 +278,12 @@ fn send_handshakes(
 }
 
 /// Whether such an error means that no server listens.
-fn is_absence(kind: io::ErrorKind) -> bool {
+fn is_unreachable(kind: io::ErrorKind) -> bool {
     use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
     matches!(kind, ConnectionRefused | HostUnreachable | NetworkUnreachable)
 }
 
-fn send_handshake(
-    server: &Server,
-    address: SocketAddr,
-    timeout_ms: u32,
-) -> io::Result<(Socket<TcpStream>, SessionHandshake)> {
+fn send_handshake(server: &Server, address: SocketAddr, timeout_ms: u32) -> io::Result<BegunHandshake> {
     let stream = TcpStream::connect_timeout(&address, CONNECT_WAIT)?;
     stream.set_nodelay(true)?;
     let mut stream = server.secure(stream)?;

@@ -73,8 +73,11 @@ struct LogCounters {
 
 impl LogCounters {
     fn of(server: &Server) -> Option<LogCounters> {
-        let zxid = server.ask("srvr")?.find_map(|line| u64::from_str_radix(line.strip_prefix("Zxid: 0x")?, 16).ok())?;
-        let flushes = server.ask("mntr")?.find_map(|line| line.strip_prefix("zk_cnt_fsynctime\t")?.parse().ok())?;
+        let zxid = server
+            .four_letter_word("srvr")?
+            .find_map(|line| u64::from_str_radix(line.strip_prefix("Zxid: 0x")?, 16).ok())?;
+        let flushes =
+            server.four_letter_word("mntr")?.find_map(|line| line.strip_prefix("zk_cnt_fsynctime\t")?.parse().ok())?;
         Some(LogCounters { zxid, flushes })
     }
 

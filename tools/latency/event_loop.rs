@@ -224,7 +224,7 @@ impl<R> EventLoop<R> {
     }
 
     /// Closes a connection, and drops its unanswered requests. Returns their number.
-    pub fn hang_up(&mut self, i: usize) -> usize {
+    pub fn disconnect(&mut self, i: usize) -> usize {
         self.connections[i].close_stream();
         self.connections[i].link.give_up();
         self.take_pending(i).len()

@@ -60,7 +60,7 @@ type Writer = Arc<Mutex<TcpStream>>;
 
 /// State that all connections share.
 struct World {
-    mood: Misbehaviour,
+    misbehaviour: Misbehaviour,
     payloads: Payloads,
     zxid: AtomicI64,
     sessions: AtomicI64,
@@ -76,11 +76,11 @@ struct World {
 }
 
 /// Starts a server for the rest of the test process.
-pub fn start(mood: Misbehaviour, payload_bytes: usize) -> SocketAddr {
+pub fn start(misbehaviour: Misbehaviour, payload_bytes: usize) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("a bound listener");
     let world = Arc::new(World {
-        mood,
+        misbehaviour,
         payloads: Payloads::new(payload_bytes),
         zxid: AtomicI64::new(1000),
         sessions: AtomicI64::new(1),
@@ -125,11 +125,11 @@ fn serve(mut stream: TcpStream, world: &World) -> io::Result<()> {
         while let Some((head, rest)) = bytes.split_first_chunk::<4>() {
             let Some((request, next)) = rest.split_at_checked(u32::from_be_bytes(*head) as usize) else { break };
             if requests == 0 {
-                answer(&mut out, |out| world.shake_hands(out, request));
-            } else if world.mood == Misbehaviour::HangsUp && requests == 1000 {
+                answer(&mut out, |out| world.handshake(out, request));
+            } else if world.misbehaviour == Misbehaviour::HangsUp && requests == 1000 {
                 return stream.shutdown(std::net::Shutdown::Both);
             } else {
-                if world.mood == Misbehaviour::Stalls && requests == 500 {
+                if world.misbehaviour == Misbehaviour::Stalls && requests == 500 {
                     thread::sleep(STALL);
                 }
                 answer(&mut out, |out| world.reply(out, request, requests, &writer));
@@ -159,15 +159,15 @@ fn answer(out: &mut Vec<u8>, payload: impl FnOnce(&mut Vec<u8>)) {
 }
 
 impl World {
-    fn shake_hands(&self, out: &mut Vec<u8>, request: &[u8]) {
+    fn handshake(&self, out: &mut Vec<u8>, request: &[u8]) {
         let request = ConnectRequest::decode(request).expect("a handshake");
-        let is_gone = match self.mood {
+        let is_gone = match self.misbehaviour {
             Misbehaviour::Expires => self.has_restarted.load(Ordering::SeqCst),
             Misbehaviour::TakesUpOnce => !self.taken_up.lock().expect("no panics").insert(request.session),
             _ => false,
         };
         let session = match request.session {
-            SessionId::NONE if self.mood == Misbehaviour::SameSession => SessionId(1),
+            SessionId::NONE if self.misbehaviour == Misbehaviour::SameSession => SessionId(1),
             SessionId::NONE => SessionId(self.sessions.fetch_add(1, Ordering::SeqCst)),
             _ if is_gone => return ConnectResponse::invalid(Some(false)).encode(out),
             session => session,
@@ -177,7 +177,7 @@ impl World {
 
     /// Whether the server restarts now, or has just done so.
     fn restarts(&self) -> bool {
-        if !matches!(self.mood, Misbehaviour::Restarts | Misbehaviour::Expires | Misbehaviour::Forgets) {
+        if !matches!(self.misbehaviour, Misbehaviour::Restarts | Misbehaviour::Expires | Misbehaviour::Forgets) {
             return false;
         }
         if self.sets.load(Ordering::SeqCst) >= 500 && !self.has_restarted.swap(true, Ordering::SeqCst) {
@@ -186,7 +186,7 @@ impl World {
                 // The connection may be closed already.
                 let _ = stream.lock().expect("no panics").shutdown(std::net::Shutdown::Both);
             }
-            if self.mood == Misbehaviour::Forgets {
+            if self.misbehaviour == Misbehaviour::Forgets {
                 for version in self.versions.lock().expect("no panics").values_mut() {
                     *version -= 1;
                 }
@@ -204,12 +204,12 @@ impl World {
         let is_hundredth = number.is_multiple_of(100);
         let mut zxid = self.zxid.fetch_add(1, Ordering::SeqCst);
         let mut xid = header.xid;
-        match self.mood {
+        match self.misbehaviour {
             Misbehaviour::GoesBack if is_hundredth => zxid = 1,
             Misbehaviour::SwapsReplies if is_hundredth => xid += 1,
             _ => {}
         }
-        let is_refused = self.mood == Misbehaviour::Refuses && op == Some(OpCode::SetData);
+        let is_refused = self.misbehaviour == Misbehaviour::Refuses && op == Some(OpCode::SetData);
         ReplyHeader { xid, zxid: Zxid(zxid), err: if is_refused { -101 } else { 0 } }.encode(out);
         if is_refused {
             return;
@@ -237,12 +237,12 @@ impl World {
         let number = self.sets.fetch_add(1, Ordering::SeqCst) + 1;
         let mut versions = self.versions.lock().expect("no panics");
         let version = versions.entry(path.clone().into_bytes()).or_default();
-        *version += i32::from(self.mood != Misbehaviour::LosesWrites || !number.is_multiple_of(100));
+        *version += i32::from(self.misbehaviour != Misbehaviour::LosesWrites || !number.is_multiple_of(100));
         Stat { mzxid: zxid, version: *version, data_length, ..Stat::default() }.encode(out);
         drop(versions);
         for watcher in self.watches.lock().expect("no panics").remove(path.as_bytes()).unwrap_or_default() {
             let is_tenth = self.events.fetch_add(1, Ordering::SeqCst) % 10 == 9;
-            let count = match self.mood {
+            let count = match self.misbehaviour {
                 Misbehaviour::DoublesEvents if is_tenth => 2,
                 _ => 1,
             };
@@ -268,7 +268,7 @@ impl World {
         out.put_int(data.len() as i32);
         let at = out.len();
         out.extend_from_slice(data);
-        out[at] ^= u8::from(self.mood == Misbehaviour::FlipsData);
+        out[at] ^= u8::from(self.misbehaviour == Misbehaviour::FlipsData);
         let version = self.versions.lock().expect("no panics").get(path.as_bytes()).copied().unwrap_or(0);
         Stat { mzxid: zxid, version, data_length: data.len() as i32, ..Stat::default() }.encode(out);
     }

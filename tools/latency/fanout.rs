@@ -29,7 +29,7 @@ type Io = EventLoop<Pending>;
 
 /// A key with its current round.
 #[derive(Clone, Copy)]
-struct Key {
+struct Round {
     /// When the set was due.
     due_ns: u64,
     /// Answers, events and watches that are still missing. 0 between rounds.
@@ -37,7 +37,7 @@ struct Key {
 }
 
 struct Fanout {
-    keys: Vec<Key>,
+    keys: Vec<Round>,
     /// The paths of the keys, as events contain them.
     paths: Vec<String>,
     /// Keys without a round, the longest waiting first.
@@ -62,7 +62,7 @@ pub fn run(
     let below = ParentContext { root, parent: 0, payload_bytes, multi_parts: 1, has_acl: false };
     let mut fanout = Fanout {
         // The first round of each key only sets the watches.
-        keys: vec![Key { due_ns: 0, missing: sessions.len() - 1 }; keys as usize],
+        keys: vec![Round { due_ns: 0, missing: sessions.len() - 1 }; keys as usize],
         paths: (0..keys).map(|key| child_path(root, 0, key)).collect(),
         free: VecDeque::new(),
         watches: vec![vec![false; keys as usize]; sessions.len()],
@@ -79,13 +79,13 @@ pub fn run(
         io.flush(watcher);
     }
     let watched = io.drain(&mut fanout, &mut Recorder::idle(Arc::default()));
-    io.faults.ended(watched, fanout.missing());
+    io.faults.record_end(watched, fanout.missing());
     if !io.faults.is_empty() {
         let failed = io.faults.unanswered + io.faults.refused_total() + io.faults.wrong;
-        return Err(format!("{failed} watches could not be set: {}", io.faults.in_words()).into());
+        return Err(format!("{failed} watches could not be set: {}", io.faults.describe()).into());
     }
     let (phase, ended) = Phase::measure(options, &mut io, &mut fanout, Room::Slots(keys as usize), Fanout::begin);
-    io.faults.ended(ended, fanout.missing());
+    io.faults.record_end(ended, fanout.missing());
     Ok(Outcome::new(vec![phase], io.faults, 0, 0))
 }
 
@@ -94,7 +94,7 @@ impl Fanout {
     fn begin(&mut self, io: &mut Io, due_ns: u64) -> bool {
         let Some(key) = self.free.pop_front() else { return false };
         let watchers = io.connections.len() - 1;
-        self.keys[key as usize] = Key { due_ns, missing: 1 + 2 * watchers };
+        self.keys[key as usize] = Round { due_ns, missing: 1 + 2 * watchers };
         self.send(io, WRITER, key, due_ns);
         true
     }
@@ -106,7 +106,7 @@ impl Fanout {
     }
 
     /// Records one of the missing parts of a round.
-    fn came(&mut self, key: u32) {
+    fn record_arrival(&mut self, key: u32) {
         let of_key = &mut self.keys[key as usize];
         if of_key.missing == 1 {
             self.free.push_back(key);
@@ -129,13 +129,13 @@ impl Workload<Pending> for Fanout {
             // A watcher may be ahead of the writer's own answer, so only the writer checks versions.
             _ => (Kind::Watch, &self.watch, &mut Versions::default()),
         };
-        let asked = RepliedRequest { sequence: key, around: None, zxid: header.zxid.0 };
+        let replied = RepliedRequest { sequence: key, around: None, zxid: header.zxid.0 };
         if header.err != 0 {
             io.faults.refused(kind, header.err);
-        } else if let Err(what) = template.check(body, asked, &self.payloads, versions) {
+        } else if let Err(what) = template.check(body, replied, &self.payloads, versions) {
             io.faults.wrong(|| format!("{}: {what}", io.connections[i].link.server()));
         }
-        self.came(key);
+        self.record_arrival(key);
         Some((kind, due_ns))
     }
 
@@ -143,7 +143,7 @@ impl Workload<Pending> for Fanout {
         let what = match self.paths.binary_search_by(|known| known.as_str().cmp(path)) {
             Ok(key) if kind == EventType::NodeDataChanged as i32 && self.watches[i][key] => {
                 self.watches[i][key] = false;
-                self.came(key as u32);
+                self.record_arrival(key as u32);
                 self.send(io, i, key as u32, io.now_ns);
                 return Ok(Some((Kind::Event, self.keys[key].due_ns)));
             }

@@ -49,7 +49,7 @@ impl Faults {
     /// The same, with a message that names the request.
     pub fn refused_request(&mut self, kind: Kind, err: i32, request: impl FnOnce() -> String) {
         if self.refused_total() < MESSAGES_MAX {
-            self.say(format!("error {err} to {}", request()));
+            self.add_message(format!("error {err} to {}", request()));
         }
         self.refused(kind, err);
     }
@@ -57,7 +57,7 @@ impl Faults {
     /// Records a wrong reply.
     pub fn wrong(&mut self, message: impl FnOnce() -> String) {
         if self.wrong < MESSAGES_MAX {
-            self.say(format!("wrong reply: {}", message()));
+            self.add_message(format!("wrong reply: {}", message()));
         }
         self.wrong += 1;
     }
@@ -65,13 +65,13 @@ impl Faults {
     /// Records a lost connection.
     pub fn lost(&mut self, message: impl FnOnce() -> String) {
         if self.lost < MESSAGES_MAX {
-            self.say(format!("connection lost: {}", message()));
+            self.add_message(format!("connection lost: {}", message()));
         }
         self.lost += 1;
     }
 
     /// Records the end of a load, and the number of answers that it has not got.
-    pub fn ended(&mut self, ended: Result<(), Lost>, unanswered: usize) {
+    pub fn record_end(&mut self, ended: Result<(), Lost>, unanswered: usize) {
         if let Err(Lost(why)) = ended {
             self.lost(|| why);
             self.unanswered += unanswered as u64;
@@ -79,7 +79,7 @@ impl Faults {
     }
 
     /// Adds another message for the report, once.
-    pub fn say(&mut self, message: String) {
+    pub fn add_message(&mut self, message: String) {
         if !self.messages.contains(&message) {
             self.messages.push(message);
         }
@@ -95,7 +95,7 @@ impl Faults {
     }
 
     /// For an error message.
-    pub fn in_words(&self) -> String {
+    pub fn describe(&self) -> String {
         let refused = self.refused.iter().map(|((kind, err), count)| format!("{count} times error {err} to {kind}"));
         let words: Vec<String> = refused.chain(self.messages.iter().cloned()).collect();
         words.join("; ")
@@ -110,7 +110,7 @@ impl Faults {
         self.lost += other.lost;
         self.unanswered += other.unanswered;
         for message in other.messages {
-            self.say(message);
+            self.add_message(message);
         }
     }
 }

@@ -176,8 +176,8 @@ impl Cursor {
         }
         connection.zxid = header.zxid;
         let template = &self.templates[place(kind)];
-        let asked = RepliedRequest { sequence, around: self.lane.around, zxid };
-        if !is_done_before && let Err(what) = template.check(body, asked, payloads, &mut self.versions) {
+        let replied = RepliedRequest { sequence, around: self.lane.around, zxid };
+        if !is_done_before && let Err(what) = template.check(body, replied, payloads, &mut self.versions) {
             let server = connection.link.server();
             let kind = kind.name();
             let parent = self.lane.parent;

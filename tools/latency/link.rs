@@ -132,7 +132,7 @@ impl Link {
     }
 
     /// Whether the connection was without an answer for so long that it must be given up.
-    pub fn is_hopeless(&self, now_ns: u64) -> bool {
+    pub fn is_timed_out(&self, now_ns: u64) -> bool {
         self.lost_ns.is_some_and(|lost_ns| now_ns.saturating_sub(lost_ns) > WITHOUT_ANSWER_NS_MAX)
     }
 
@@ -207,7 +207,7 @@ impl Link {
             self.forget_session();
             return Ok(Dialled::Expired);
         }
-        self.servers[self.server].answers_at(stream.tcp().peer_addr()?);
+        self.servers[self.server].remember_address(stream.tcp().peer_addr()?);
         self.session = answer.session;
         self.password = answer.password;
         self.timeout_ms = answer.timeout_ms as u64;

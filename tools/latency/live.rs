@@ -24,7 +24,7 @@ impl Live {
     }
 
     /// The number of completions so far, and the longest latency since the last call.
-    pub fn look(&self) -> (u64, u64) {
+    pub fn sample(&self) -> (u64, u64) {
         (self.completed.load(Ordering::Relaxed), self.slowest_ns.swap(0, Ordering::Relaxed))
     }
 }

@@ -165,12 +165,12 @@ impl Trial {
             *kept = Some(self.top.name);
         } else if !is_connected {
             // Lost connections may leave unknown znodes. The faults already mention them.
-            faults.say(format!("{} was not deleted: all connections are closed", self.top.name));
+            faults.add_message(format!("{} was not deleted: all connections are closed", self.top.name));
         } else if let Err(error) = self.top.remove(&self.servers, &options.target) {
             if faults.is_empty() {
                 return Err(error);
             }
-            faults.say(error.to_string());
+            faults.add_message(error.to_string());
         }
         outcome.clean_up_ns = now_ns() - clean_up_start_ns;
         Ok(())
@@ -271,14 +271,14 @@ impl Load {
         let create = |connection| Lane::growing(connection, Kind::Create, 0, shares.keys(connection).into());
         self.assign(create);
         self.run_bulk("making the keys", Recorder::preparing)?;
-        self.note_what_is_present(Op::Create);
+        self.record_present_children(Op::Create);
         if interrupt::is_requested() {
             return Err(interrupt::TOO_EARLY.into());
         }
         // Another server of an ensemble may be behind.
         self.bulk(Kind::Sync)?;
         let faults = self.take_faults();
-        if faults.is_empty() { Ok(()) } else { Err(format!("making the keys: {}", faults.in_words()).into()) }
+        if faults.is_empty() { Ok(()) } else { Err(format!("making the keys: {}", faults.describe()).into()) }
     }
 
     fn measure(&mut self, options: &LoadOptions, label: &str) -> Result<Outcome, Box<dyn Error>> {
@@ -296,12 +296,12 @@ impl Load {
             worker.run(Phase::of_thread(options, start_ns, &live, thread, threads), options.outstanding as usize)
         })?;
         let during = command.map(Runner::finish);
-        self.note_what_is_present(options.op);
+        self.record_present_children(options.op);
         Ok(Outcome { during, recovery: self.take_recovery(), ..Outcome::new(phases, self.take_faults(), 0, 0) })
     }
 
     /// Records the children that creates have added and deletes have left.
-    fn note_what_is_present(&mut self, op: Op) {
+    fn record_present_children(&mut self, op: Op) {
         let threads = self.workers.len();
         for (i, present) in self.present.iter_mut().enumerate() {
             let next = self.workers[i % threads].lanes.cursors[i / threads].next_sequence;

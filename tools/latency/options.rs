@@ -396,8 +396,8 @@ impl LoadOptions {
 
     /// Unanswered requests per connection, for a closed loop.
     pub fn outstanding(&self) -> Option<u32> {
-        let is_said = self.rate.is_none() && self.op.is_pipelined();
-        is_said.then_some(self.outstanding)
+        let is_relevant = self.rate.is_none() && self.op.is_pipelined();
+        is_relevant.then_some(self.outstanding)
     }
 
     /// Number of setData in a multi, if the operation uses it.

@@ -123,7 +123,7 @@ impl Parts<'_> {
         match pipeline.close()? {
             _ if interrupt::is_requested() => Err(interrupt::TOO_EARLY.into()),
             faults if faults.is_empty() => Ok(()),
-            faults => Err(format!("making the keys: {}", faults.in_words()).into()),
+            faults => Err(format!("making the keys: {}", faults.describe()).into()),
         }
     }
 

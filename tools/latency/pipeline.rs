@@ -119,7 +119,7 @@ impl Pipeline {
         };
         let (phase, ended) =
             Phase::measure(options, &mut self.io, &mut self.requests, Room::Requests(BACKLOG_MAX), begin);
-        self.io.faults.ended(ended, self.io.outstanding);
+        self.io.faults.record_end(ended, self.io.outstanding);
         phase
     }
 
@@ -144,7 +144,7 @@ impl Pipeline {
     /// Ends a benchmark whose sending has ended like this. Returns its record. A lost connection becomes a fault.
     pub fn finish(&mut self, sent: Result<(), Lost>) -> Recorder {
         let ended = sent.and_then(|()| self.drain());
-        self.io.faults.ended(ended, self.io.outstanding);
+        self.io.faults.record_end(ended, self.io.outstanding);
         self.recorder.finish(self.io.wire);
         std::mem::replace(&mut self.recorder, Recorder::idle(Arc::default()))
     }
@@ -225,7 +225,7 @@ impl Workload<Pending> for Requests {
             Err(Mismatch::Wrong(what)) => io.faults.wrong(|| format!("{}: {what}", described())),
         }
         if request.kind() == Kind::Close {
-            io.hang_up(i);
+            io.disconnect(i);
         }
         Some((request.kind(), due_ns))
     }

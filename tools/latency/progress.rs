@@ -68,7 +68,7 @@ impl Progress {
             let mut before = begin;
             let mut last = 0;
             while stopped.recv_timeout(DRAW_EVERY) == Err(RecvTimeoutError::Timeout) {
-                let (completed, slowest_ns) = live.look();
+                let (completed, slowest_ns) = live.sample();
                 let now = Instant::now();
                 let rate = (completed - last) as f64 / (now - before).as_secs_f64();
                 before = now;

@@ -159,12 +159,12 @@ impl Recorder {
     pub fn batch(&mut self, operations: usize, at_ns: u64) {
         self.live.completed(operations as u64, std::mem::take(&mut self.batch_max_ns));
         if at_ns >= self.window.from_ns {
-            self.note_gap(at_ns);
+            self.record_gap(at_ns);
         }
     }
 
     /// Records the time without a completion that ends at `at_ns`, or with the window.
-    fn note_gap(&mut self, at_ns: u64) {
+    fn record_gap(&mut self, at_ns: u64) {
         let Window { from_ns, until_ns, .. } = self.window;
         let began_ns = self.live.completion_before(at_ns).max(from_ns);
         let length_ns = at_ns.min(until_ns).saturating_sub(began_ns);
@@ -199,7 +199,7 @@ impl Recorder {
         self.closed = Some(closed);
         // If the work ends before the window does, nothing is missing after the last completion.
         if closed.at_ns >= self.window.until_ns {
-            self.note_gap(self.window.until_ns);
+            self.record_gap(self.window.until_ns);
         }
     }
 

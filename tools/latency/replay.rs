@@ -111,7 +111,7 @@ impl Replay<'_> {
         let (znodes, faults) =
             self.for_each_znode("making the tree", base.tree(), create, || !interrupt::is_requested())?;
         if !faults.is_empty() {
-            return Err(format!("making the tree: {}", faults.in_words()).into());
+            return Err(format!("making the tree: {}", faults.describe()).into());
         }
         let mut writes = Writes::after(base.tree(), &self.redaction, self.roots.last().map_or(0, String::len));
         drop(base);
@@ -192,7 +192,7 @@ impl Replay<'_> {
             }
             Err(error) => {
                 faults.unanswered += 1;
-                faults.say(format!("the final state was not compared: {error}"));
+                faults.add_message(format!("the final state was not compared: {error}"));
                 None
             }
         }
@@ -205,7 +205,7 @@ impl Replay<'_> {
         label: &str,
         tree: &Tree,
         request: impl Fn(String, Option<Vec<u8>>, Znode<'_>) -> Request,
-        goes_on: impl Fn() -> bool,
+        should_continue: impl Fn() -> bool,
     ) -> Result<(u64, Faults), Box<dyn Error>> {
         let live = Arc::default();
         let mut pipeline = Pipeline::open(self.servers, &self.options.target, &self.roots)?;
@@ -216,7 +216,7 @@ impl Replay<'_> {
         let mut walk = tree.walk();
         let mut znodes = 0;
         while let Some((path, znode)) = walk.next()
-            && goes_on()
+            && should_continue()
         {
             let path = String::from_utf8_lossy(path);
             if !is_internal(&path) {
@@ -226,7 +226,7 @@ impl Replay<'_> {
             }
         }
         let faults = pipeline.close()?;
-        if goes_on() { Ok((znodes, faults)) } else { Err(interrupt::TOO_EARLY.into()) }
+        if should_continue() { Ok((znodes, faults)) } else { Err(interrupt::TOO_EARLY.into()) }
     }
 }
 

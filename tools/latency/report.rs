@@ -7,7 +7,7 @@ use hdrhistogram::Histogram;
 use ringkeeper_tools::terminal::one_line;
 
 use crate::numbers::{STATISTICS, readable, thousands};
-use crate::results::{Command, FaultCounts, Latency, OpenLoop, Replayed, Run, Sweep, us};
+use crate::results::{FaultCounts, Latency, OpenLoop, Replayed, Run, SideCommand, Sweep, us};
 
 /// How a table shows latencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,8 +166,8 @@ fn origin_lines(run: &Run) -> Vec<String> {
     vec![format!("  version       {}", one_line(&versions)), format!("  date          {date}{interrupted}")]
 }
 
-fn command_line(command: &Command) -> String {
-    let Command { command, began_seconds, ended_seconds, failure } = command;
+fn command_line(command: &SideCommand) -> String {
+    let SideCommand { command, began_seconds, ended_seconds, failure } = command;
     let began = began_seconds.map_or("not begun".to_owned(), |seconds| format!("from {seconds:.3} s"));
     let ended = ended_seconds.map_or("not ended".to_owned(), |seconds| format!("to {seconds:.3} s"));
     let failure = failure.as_ref().map_or(String::new(), |failure| format!(": FAILED, {failure}"));

@@ -295,11 +295,11 @@ impl Template {
     pub fn check(
         &self,
         body: &[u8],
-        asked: RepliedRequest,
+        replied: RepliedRequest,
         payloads: &Payloads,
         versions: &mut Versions,
     ) -> Result<(), String> {
-        let RepliedRequest { sequence, around, zxid } = asked;
+        let RepliedRequest { sequence, around, zxid } = replied;
         let expected_bytes = match self.kind {
             Kind::Set => Stat::LEN,
             Kind::Create | Kind::Sync => 4 + self.path_bytes,
@@ -527,8 +527,8 @@ mod tests {
 
     /// Checks a reply with zxid 9 to a request for child `sequence`.
     fn check(kind: Kind, body: &[u8], sequence: u32, versions: &mut Versions) -> Result<(), String> {
-        let asked = RepliedRequest { sequence, around: Some(6), zxid: 9 };
-        Template::new(kind, BELOW).check(body, asked, &Payloads::new(100), versions)
+        let replied = RepliedRequest { sequence, around: Some(6), zxid: 9 };
+        Template::new(kind, BELOW).check(body, replied, &Payloads::new(100), versions)
     }
 
     fn stat(version: i32) -> Vec<u8> {

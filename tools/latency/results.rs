@@ -178,7 +178,7 @@ pub struct Run {
     pub recovery: Option<Recovered>,
     /// The command that was run during the measurement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub during: Option<Command>,
+    pub during: Option<SideCommand>,
     #[serde(default)]
     pub timeline: TimelineRows,
 }
@@ -257,7 +257,7 @@ pub struct Recovered {
 
 /// A command that was run during the measurement. Times count from its beginning.
 #[derive(Serialize, Deserialize, Clone, Debug)]
-pub struct Command {
+pub struct SideCommand {
     pub command: String,
     pub began_seconds: Option<f64>,
     /// When the command had ended, if that was before the end of the measurement.
@@ -386,7 +386,7 @@ impl Run {
         let kinds = Kind::ALL.iter().zip(&summary.latencies).filter(|(_, histogram)| !histogram.is_empty());
         Run {
             servers: target.servers.clone(),
-            access: target.access.in_words().map(str::to_owned),
+            access: target.access.describe().map(str::to_owned),
             seconds: thousandths(seconds),
             operations: summary.completed,
             operations_per_second: thousandths(summary.completed as f64 / seconds),
@@ -411,7 +411,7 @@ impl Run {
             kept: outcome.kept.clone(),
             faults: FaultCounts::new(&outcome.faults),
             recovery: Recovered::new(&outcome.recovery),
-            during: outcome.during.as_ref().map(Command::new),
+            during: outcome.during.as_ref().map(SideCommand::new),
             timeline: TimelineRows::new(&summary.timeline),
             ..Run::default()
         }
@@ -456,10 +456,10 @@ impl Recovered {
     }
 }
 
-impl Command {
-    fn new(during: &CommandRun) -> Command {
+impl SideCommand {
+    fn new(during: &CommandRun) -> SideCommand {
         let seconds = |ns: Option<u64>| ns.map(|ns| thousandths(ns as f64 / 1e9));
-        Command {
+        SideCommand {
             command: during.command.clone(),
             began_seconds: seconds(during.began_ns),
             ended_seconds: seconds(during.ended_ns),

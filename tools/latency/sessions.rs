@@ -35,14 +35,14 @@ type Io = EventLoop<u64>;
 /// A place for a session. It has the index of its connection.
 #[derive(Clone, Copy)]
 struct Slot {
-    state: State,
+    state: SlotState,
     /// When the current operation was due, and when it must have ended.
     due_ns: u64,
     until_ns: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum State {
+enum SlotState {
     Free,
     /// Opening or resuming a session.
     Dialling,
@@ -75,7 +75,7 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     let timeout_ms = options.target.session_timeout;
     let sessions = if resumes { open_sessions(&servers, count, timeout_ms)? } else { Vec::new() };
     let mut storm = Storm {
-        slots: vec![Slot { state: State::Free, due_ns: 0, until_ns: 0 }; count],
+        slots: vec![Slot { state: SlotState::Free, due_ns: 0, until_ns: 0 }; count],
         free: (0..count).collect(),
         resumes,
         is_cleaning_up: false,
@@ -85,7 +85,7 @@ pub fn run(options: &LoadOptions) -> Result<Outcome, Box<dyn Error>> {
     for i in 0..count {
         if resumes {
             // The server keeps the session.
-            io.hang_up(i);
+            io.disconnect(i);
         } else {
             let link = Link::without_session(Arc::clone(&servers), i % servers.len(), timeout_ms.into());
             io.connections.push(Connection::new(link, io.now_ns));
@@ -112,7 +112,7 @@ impl Storm {
     /// Begins an operation, if a slot is free. Failed dials count in its latency.
     fn begin(&mut self, io: &mut Io, due_ns: u64) -> bool {
         let Some(i) = self.free.pop_front() else { return false };
-        self.slots[i] = Slot { state: State::Dialling, due_ns, until_ns: io.now_ns + OPERATION_NS_MAX };
+        self.slots[i] = Slot { state: SlotState::Dialling, due_ns, until_ns: io.now_ns + OPERATION_NS_MAX };
         io.connections[i].link.dial_again(io.now_ns);
         io.dial(i);
         true
@@ -120,12 +120,12 @@ impl Storm {
 
     /// Frees a slot after its operation.
     fn free(&mut self, io: &mut Io, i: usize) {
-        io.hang_up(i);
+        io.disconnect(i);
         if !self.resumes {
             self.open.remove(&io.connections[i].link.session());
             io.connections[i].link.forget_session();
         }
-        self.slots[i].state = State::Free;
+        self.slots[i].state = SlotState::Free;
         self.free.push_back(i);
     }
 }
@@ -151,13 +151,13 @@ impl Workload<u64> for Storm {
         if !self.open.insert(id) {
             io.faults.wrong(|| format!("{server}: session 0x{:x} is open twice", id.0));
         }
-        self.slots[i].state = State::Closing;
+        self.slots[i].state = SlotState::Closing;
         io.send(i, io.now_ns, |out, xid| put_request(out, xid, OpCode::CloseSession, |_| {}));
         Some((Kind::Open, self.slots[i].due_ns))
     }
 
     fn on_reply(&mut self, io: &mut Io, i: usize, due_ns: u64, header: ReplyHeader, body: &[u8]) -> Completed {
-        self.slots[i] = Slot { state: State::Ending, due_ns, until_ns: io.now_ns + ENDING_NS_MAX };
+        self.slots[i] = Slot { state: SlotState::Ending, due_ns, until_ns: io.now_ns + ENDING_NS_MAX };
         if header.err != 0 || !body.is_empty() {
             let server = io.connections[i].link.server();
             let frame = [&header.to_bytes(), body].concat();
@@ -171,7 +171,7 @@ impl Workload<u64> for Storm {
         let server = io.connections[i].link.server();
         match (self.slots[i].state, &why) {
             (_, Disconnect::Garbled(what)) => io.faults.wrong(|| format!("{server}: {what}")),
-            (State::Ending, _) => {}
+            (SlotState::Ending, _) => {}
             (_, Disconnect::ByServer) => io.faults.lost(|| format!("{server}: {why} before closeSession was answered")),
             _ => io.faults.lost(|| format!("{server}: {why}")),
         }
@@ -182,8 +182,8 @@ impl Workload<u64> for Storm {
     fn check_progress(&mut self, io: &mut Io) -> Result<(), Lost> {
         for i in 0..self.slots.len() {
             let Slot { state, until_ns, .. } = self.slots[i];
-            if state != State::Free && io.now_ns >= until_ns {
-                io.faults.unanswered += u64::from(state != State::Ending);
+            if state != SlotState::Free && io.now_ns >= until_ns {
+                io.faults.unanswered += u64::from(state != SlotState::Ending);
                 self.on_lost(io, i, Disconnect::Late(format!("{state:?} for {} s", OPERATION_NS_MAX / SECOND_NS)))?;
             }
         }

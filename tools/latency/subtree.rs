@@ -69,7 +69,7 @@ impl SubtreeRoot {
             let _progress = Progress::of_bulk("cleaning up", live, u64::MAX);
             pipeline.delete_all()?;
             let faults = pipeline.close()?;
-            if faults.is_empty() { Ok(()) } else { Err(faults.in_words().into()) }
+            if faults.is_empty() { Ok(()) } else { Err(faults.describe().into()) }
         };
         delete_all().map_err(|why| format!("{} was not deleted: {why}", self.name))?;
         self.remove(servers, target)

@@ -164,7 +164,7 @@ impl Lanes {
     /// Stops using a connection for good.
     fn give_up(&mut self, io: &mut Io, i: usize) {
         let cursor = &mut self.cursors[i];
-        let unanswered = io.hang_up(i);
+        let unanswered = io.disconnect(i);
         if !cursor.is_closing() {
             io.faults.unanswered += unanswered as u64;
         }
@@ -231,7 +231,7 @@ impl Workload<Pending> for Lanes {
             if link.is_up() && !pending.is_empty() && quiet_ms > link.timeout_ms() * 2 / 3 {
                 let why = format!("requests are pending, but the server sent nothing for {quiet_ms} ms");
                 self.on_lost(io, i, Disconnect::Late(why))?;
-            } else if !link.is_up() && link.is_hopeless(io.now_ns) {
+            } else if !link.is_up() && link.is_timed_out(io.now_ns) {
                 self.give_up(io, i);
             }
         }

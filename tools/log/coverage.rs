@@ -13,8 +13,8 @@ use ringkeeper_storage::readers::{Entry, LogFile};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::timeline::{END, shows_gap};
 use ringkeeper_tools::offline::Verdict::{self, Fine, Found};
+use ringkeeper_tools::offline::shell_quoted;
 use ringkeeper_tools::offline::times::Point;
-use ringkeeper_tools::offline::word;
 
 use crate::options::FilterOptions;
 
@@ -71,7 +71,7 @@ impl Coverage<'_> {
     pub fn print(&self, omissions: impl IntoIterator<Item = Omission>) -> Verdict {
         let mut worst = Fine;
         for (verdict, what) in omissions {
-            eprintln!("{}: {what}", word(&self.dir));
+            eprintln!("{}: {what}", shell_quoted(&self.dir));
             worst = worst.max(verdict);
         }
         worst
@@ -98,7 +98,7 @@ impl Coverage<'_> {
         let packed = paths.filter(|path| self.is_whole_dir && path.extension().is_some_and(|it| it == "gz"));
         packed
             .filter(|path| apache_log::is_log(&path.with_extension("")) && !path.with_extension("").exists())
-            .map(|path| (Fine, format!("{} is skipped, because it is compressed", word(&path))))
+            .map(|path| (Fine, format!("{} is skipped, because it is compressed", shell_quoted(&path))))
     }
 
     /// Every log begins somewhere. That fails only a range that begins or ends earlier.

@@ -7,7 +7,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::open::{self, Flaw, Plan};
 use ringkeeper_storage::readers::LogReader;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out};
-use ringkeeper_tools::offline::{Verdict, word};
+use ringkeeper_tools::offline::{Verdict, shell_quoted};
 
 use crate::options::DumpOptions;
 use crate::reading::{Reading, Step};
@@ -55,7 +55,7 @@ fn print(options: &DumpOptions, is_human: bool, step: Step<'_>, out: &mut Out) -
     }
 }
 
-/// Says why a server would not trust a data directory, unless its log reaches the last wanted transaction.
+/// Prints why a server would not trust a data directory, unless its log reaches the last wanted transaction.
 fn report_doubts(options: &DumpOptions) -> Verdict {
     let mut verdict = Verdict::Fine;
     let ends_before = |plan: &Plan, to| plan.verdict.get(Flaw::Broken).is_none() && to > plan.state.last();
@@ -64,14 +64,14 @@ fn report_doubts(options: &DumpOptions) -> Verdict {
         match open::is_data_dir(&dirs.snapshots).then(|| open::inspect_without_tree(&dirs)).transpose() {
             Ok(Some(plan)) if options.filter.to.is_none_or(|to| ends_before(&plan, to)) => {
                 if let Some(why) = plan.verdict.at_least(Flaw::Blocked) {
-                    eprintln!("{}: the data may be incomplete: {why}", word(path));
+                    eprintln!("{}: the data may be incomplete: {why}", shell_quoted(path));
                     verdict = Verdict::Found;
                 } else if let Some(why) = plan.verdict.at_least(Flaw::Unproven) {
                     eprintln!("{why}");
                 }
             }
             Ok(_) => {}
-            Err(error) => eprintln!("{}: it is unknown whether the data is complete: {error}", word(path)),
+            Err(error) => eprintln!("{}: it is unknown whether the data is complete: {error}", shell_quoted(path)),
         }
     }
     verdict

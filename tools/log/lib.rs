@@ -21,7 +21,7 @@ use options::{Command, DumpOptions, Options, StatsOptions};
 use ringkeeper_common::arguments;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::log::{apache_blocker, apache_log};
-use ringkeeper_tools::offline::{Verdict, word};
+use ringkeeper_tools::offline::{Verdict, shell_quoted};
 
 /// Runs the program.
 pub fn main() -> ExitCode {
@@ -38,7 +38,7 @@ fn skip_apache_blocker(command: &mut Command) -> Result<(), String> {
         Command::Repair(_) | Command::Convert(_) => return Ok(()),
     };
     let Some(guard) = paths.iter().find(|path| apache_blocker::is_blocker(path)) else { return Ok(()) };
-    let dir = word(files::parent(guard));
+    let dir = shell_quoted(files::parent(guard));
     let advice =
         format!("ringkeeper's own log is in ringlog.*, not in log.*. `ringkeeper-log {name} {dir}` reads both");
     paths.retain(|path| !apache_blocker::is_blocker(path));

@@ -193,7 +193,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    /// Says what is wrong, after the transactions before it.
+    /// Prints what is wrong, after the transactions before it.
     fn report(&mut self, file: &LogFile, position: u64, is_corrupt: bool, what: &str) -> io::Result<()> {
         if is_corrupt {
             self.verdict = Verdict::Found;

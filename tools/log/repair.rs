@@ -64,7 +64,7 @@ fn repair(
     path: &Path,
     options: &RepairOptions,
     start: Option<open::Plan>,
-    mut kept: BackedUp,
+    mut backed_up: BackedUp,
 ) -> Result<Verdict, Box<dyn Error>> {
     let mut changed = 0;
     while let Some(plan) = plan(path, options.trust_bytes, start.as_ref())? {
@@ -73,12 +73,12 @@ fn repair(
                 "there is too much corruption: keep the directory, and restore a backup into another one".into()
             );
         }
-        plan.print(&kept);
+        plan.print(&backed_up);
         if options.dry_run || !options.yes && !confirm()? {
             print_line("Nothing was changed.");
             return Ok(Verdict::Found);
         }
-        plan.carry_out(&mut kept)?;
+        plan.execute(&mut backed_up)?;
         changed += 1;
         // No log may be left.
         if find_logs(path).is_err() {
@@ -124,7 +124,7 @@ struct Plan {
 
 enum Action {
     /// Move the whole file away.
-    TakeAway,
+    MoveAway,
     /// Overwrite the file with zeros from this offset on.
     CutAt(u64),
     /// Correct these checksums.
@@ -166,7 +166,7 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Op
         return plan(Action::Correct(corrections), Vec::new(), Vec::new());
     }
     let (action, corrupt) = match first.offset {
-        0 => (Action::TakeAway, "all transactions in the corrupt file, which cannot be read"),
+        0 => (Action::MoveAway, "all transactions in the corrupt file, which cannot be read"),
         offset => (Action::CutAt(offset), "the corrupt part"),
     };
     let last = file.all_entries().take_while(|entry| entry.position < first.offset).last();
@@ -175,8 +175,8 @@ fn plan(path: &Path, trust_bytes: bool, start: Option<&open::Plan>) -> Result<Op
     let last = last.max(snapshot.map(|snapshot| snapshot.zxid));
     // Apache's files depend on each other only through their transactions, so a later file may continue from a
     // snapshot.
-    let goes_on = |next: &LogFile| file.sequence.is_none() && Some(next.after) <= last;
-    let later = if files.get(at + 1).is_some_and(goes_on) { &[] } else { &files[at + 1..] };
+    let continues = |next: &LogFile| file.sequence.is_none() && Some(next.after) <= last;
+    let later = if files.get(at + 1).is_some_and(continues) { &[] } else { &files[at + 1..] };
     let cut = file.all_entries().filter(|entry| entry.position >= first.offset);
     let lost = cut.chain(later.iter().flat_map(LogFile::all_entries)).count();
     let covered = snapshot.map(|it| format!(", except those in {}", it.path.display())).unwrap_or_default();
@@ -210,7 +210,7 @@ fn corrections(file: &LogFile) -> Result<Vec<Correction>, Box<dyn Error>> {
 }
 
 impl Plan {
-    fn print(&self, kept: &BackedUp) {
+    fn print(&self, backed_up: &BackedUp) {
         for finding in &self.findings {
             print_line(finding);
         }
@@ -218,7 +218,7 @@ impl Plan {
         let file = self.file.display();
         match &self.action {
             Action::CutAt(offset) => print_line(format_args!("Delete everything from byte {offset} on: {file}")),
-            Action::TakeAway => print_line(format_args!("Move away: {file}")),
+            Action::MoveAway => print_line(format_args!("Move away: {file}")),
             Action::Correct(corrections) => {
                 for Correction { position, zxid, .. } in corrections {
                     print_line(format_args!("Correct the checksum of {zxid} at byte {position}: {file}"));
@@ -231,7 +231,7 @@ impl Plan {
         for line in &self.loss {
             print_line(line);
         }
-        if !kept.contains(&self.file) {
+        if !backed_up.contains(&self.file) {
             print_line(format_args!(
                 "Each of these files is kept under another name, such as {}",
                 copy_name(&self.file).display()
@@ -239,21 +239,25 @@ impl Plan {
         }
     }
 
-    fn carry_out(&self, kept: &mut BackedUp) -> Result<(), Box<dyn Error>> {
+    fn execute(&self, backed_up: &mut BackedUp) -> Result<(), Box<dyn Error>> {
         for later in &self.later {
-            take_away(&later.path, kept)?;
+            move_away(&later.path, backed_up)?;
         }
         match &self.action {
-            Action::TakeAway => take_away(&self.file, kept)?,
+            Action::MoveAway => move_away(&self.file, backed_up)?,
             Action::CutAt(offset) => {
                 // Logs of both kinds end where only zeros follow, and the file keeps its size.
                 let end = Window::open(&self.file)?.data_end()?;
                 let zeros = vec![0; 1 << 20];
                 let piece = |at| (at, &zeros[..zeros.len().min((end - at) as usize)]);
-                overwrite(&self.file, kept, (*offset..end).step_by(zeros.len()).map(piece))?;
+                overwrite(&self.file, backed_up, (*offset..end).step_by(zeros.len()).map(piece))?;
             }
             Action::Correct(corrections) => {
-                overwrite(&self.file, kept, corrections.iter().map(|it| (it.position, it.checksum.to_be_bytes())))?;
+                overwrite(
+                    &self.file,
+                    backed_up,
+                    corrections.iter().map(|it| (it.position, it.checksum.to_be_bytes())),
+                )?;
             }
         }
         sync_dir(files::parent(&self.file))?;
@@ -273,8 +277,8 @@ fn copy_name(path: &Path) -> PathBuf {
     names.map(named).find(|name| fs::symlink_metadata(name).is_err()).expect("the numbers do not end")
 }
 
-fn take_away(path: &Path, kept: &BackedUp) -> Result<(), Box<dyn Error>> {
-    if kept.contains(path) {
+fn move_away(path: &Path, backed_up: &BackedUp) -> Result<(), Box<dyn Error>> {
+    if backed_up.contains(path) {
         return Ok(files::remove(path)?);
     }
     let to = copy_name(path);
@@ -286,10 +290,10 @@ fn take_away(path: &Path, kept: &BackedUp) -> Result<(), Box<dyn Error>> {
 /// Writes bytes to offsets of a file. Makes a durable copy before the original is changed for the first time.
 fn overwrite(
     path: &Path,
-    kept: &mut BackedUp,
+    backed_up: &mut BackedUp,
     pieces: impl Iterator<Item = (u64, impl AsRef<[u8]>)>,
 ) -> Result<(), Box<dyn Error>> {
-    if kept.insert(path.to_owned()) {
+    if backed_up.insert(path.to_owned()) {
         let to = copy_name(path);
         let copied = fs::copy(path, &to).and_then(|_| File::open(&to)?.sync_all());
         copied.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
@@ -307,8 +311,8 @@ fn overwrite(
 
 /// The answer may come from a pipe.
 fn confirm() -> Result<bool, Box<dyn Error>> {
-    let asked = write!(io::stdout(), "Do it? [y/N] ").and_then(|()| io::stdout().flush());
-    asked.map_err(|error| format!("standard output: {error}"))?;
+    let prompted = write!(io::stdout(), "Do it? [y/N] ").and_then(|()| io::stdout().flush());
+    prompted.map_err(|error| format!("standard output: {error}"))?;
     let mut answer = String::new();
     if io::stdin().lock().read_line(&mut answer)? == 0 && !io::stdin().is_terminal() {
         return Err("standard input has no answer: check this plan, and run the command again with --yes".into());

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringkeeper_core::proto::ErrorCode;
 use ringkeeper_core::proto::txn::{CreateKind, LoggedTxn, Txn};
 use ringkeeper_tools::counted::counted;
-use ringkeeper_tools::offline::output::{acl_entries, acl_line, first, quoted, shown};
+use ringkeeper_tools::offline::output::{acl_entries, acl_line, printable_path, quoted, truncated};
 use ringkeeper_tools::offline::times;
 use serde_json::{Map, Value, json};
 
@@ -60,11 +60,11 @@ fn put_body(text: &mut String, txn: &Txn, data_bytes: usize, is_human: bool) {
         Txn::CreateSession { timeout_ms } => put(format_args!(" timeout {timeout_ms} ms")),
         Txn::CloseSession { paths } => {
             for path in paths.iter().flatten() {
-                put(format_args!(" {}", shown(path)));
+                put(format_args!(" {}", printable_path(path)));
             }
         }
         Txn::Create { path, data, acl, kind, with_stat: _, parent_cversion } => {
-            put(format_args!(" {} data {} acl {}", shown(path), data_of(data), acl_line(acl)));
+            put(format_args!(" {} data {} acl {}", printable_path(path), data_of(data), acl_line(acl)));
             match kind {
                 CreateKind::Plain { ephemeral: true } => put(format_args!(" ephemeral")),
                 CreateKind::Ttl(ttl_ms) => put(format_args!(" ttl {ttl_ms} ms")),
@@ -72,14 +72,14 @@ fn put_body(text: &mut String, txn: &Txn, data_bytes: usize, is_human: bool) {
             }
             put(format_args!(" parent cversion {parent_cversion}"));
         }
-        Txn::Delete { path, .. } => put(format_args!(" {}", shown(path))),
+        Txn::Delete { path, .. } => put(format_args!(" {}", printable_path(path))),
         Txn::SetData { path, data, version } | Txn::Reconfig { path, data, version } => {
-            put(format_args!(" {} data {} version {version}", shown(path), data_of(data)));
+            put(format_args!(" {} data {} version {version}", printable_path(path), data_of(data)));
         }
         Txn::SetAcl { path, acl, version } => {
-            put(format_args!(" {} acl {} version {version}", shown(path), acl_line(acl)));
+            put(format_args!(" {} acl {} version {version}", printable_path(path), acl_line(acl)));
         }
-        Txn::Check { path, version } => put(format_args!(" {} version {version}", shown(path))),
+        Txn::Check { path, version } => put(format_args!(" {} version {version}", printable_path(path))),
         Txn::Error { err } => match ERRORS.iter().find(|(known, _)| is_human && known.code() == *err) {
             Some((_, name)) => put(format_args!(" {err} ({name})")),
             None => put(format_args!(" {err}")),
@@ -127,7 +127,7 @@ fn put_fields(object: &mut Map<String, Value>, txn: &Txn, data_bytes: Option<usi
         put("path", json!(path));
     }
     if let Txn::Create { data, .. } | Txn::SetData { data, .. } | Txn::Reconfig { data, .. } = txn {
-        put("data", json!(data.as_ref().map(|data| STANDARD.encode(first(data, data_bytes)))));
+        put("data", json!(data.as_ref().map(|data| STANDARD.encode(truncated(data, data_bytes)))));
         put("data_bytes", json!(data.as_ref().map(|data| data.len())));
     }
     match txn {

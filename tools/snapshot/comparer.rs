@@ -106,7 +106,7 @@ impl Comparer<'_> {
     fn compare(&mut self) -> Result<(), Box<dyn Error>> {
         let depths = self.left.len().max(self.right.len());
         if self.options.interactive {
-            self.compare_as_asked(depths)?;
+            self.compare_interactively(depths)?;
         } else {
             self.put_thresholds()?;
             for depth in 0..depths {
@@ -117,11 +117,11 @@ impl Comparer<'_> {
         Ok(())
     }
 
-    fn compare_as_asked(&mut self, depths: usize) -> io::Result<()> {
+    fn compare_interactively(&mut self, depths: usize) -> io::Result<()> {
         let mut depth = 0;
         while depth < depths {
             let range = format!("Depth must be in range [0, {}]", depths - 1);
-            match self.ask(depth)? {
+            match self.prompt(depth)? {
                 UserInput::End => return Ok(()),
                 UserInput::Next => {
                     self.layer(depth)?;
@@ -149,7 +149,7 @@ impl Comparer<'_> {
         Ok(())
     }
 
-    fn ask(&mut self, depth: usize) -> io::Result<UserInput> {
+    fn prompt(&mut self, depth: usize) -> io::Result<UserInput> {
         self.out.line(&format!(
             "Current depth is {depth}\n\
              - Press enter to move to print current depth layer;\n\

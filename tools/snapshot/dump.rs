@@ -15,7 +15,7 @@ use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::readers::{SnapshotReader, SnapshotZnode};
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, first, quoted, shown};
+use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, printable_path, quoted, truncated};
 use ringkeeper_tools::offline::progress::Progress;
 use ringkeeper_tools::offline::times;
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ impl Line<'_> {
     }
 
     fn text(&self, data_bytes: usize) -> String {
-        let path = shown(self.path);
+        let path = printable_path(self.path);
         let data = self.data.map_or("null".to_owned(), |data| quoted(data, data_bytes));
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = self.meta;
         let ctime = times::rfc3339(ctime.0);
@@ -99,7 +99,7 @@ impl Line<'_> {
         let Meta { czxid, mzxid, pzxid, ctime, mtime, owner, version, cversion, aversion } = self.meta;
         json!({
             "path": self.path,
-            "data": self.data.map(|data| STANDARD.encode(first(data, data_bytes))),
+            "data": self.data.map(|data| STANDARD.encode(truncated(data, data_bytes))),
             "data_bytes": self.data.map(<[u8]>::len),
             "acl": self.acl.map(acl_entries),
             "czxid": czxid.to_string(),

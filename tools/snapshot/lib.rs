@@ -23,12 +23,13 @@ use ringkeeper_tools::offline::Verdict;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
-    let options = arguments::parse_from(words(), |word| arguments::tip_for_path(word, "ringkeeper-snapshot verify"));
+    let options =
+        arguments::parse_from(normalized_args(), |word| arguments::tip_for_path(word, "ringkeeper-snapshot verify"));
     ringkeeper_tools::offline::finish("ringkeeper-snapshot", run(&options))
 }
 
 /// The arguments. clap would read the span in `at -1h` as options, so it gets a leading blank, which times may have.
-fn words() -> impl Iterator<Item = OsString> {
+fn normalized_args() -> impl Iterator<Item = OsString> {
     let is_at = std::env::args_os().nth(1).is_some_and(|command| command == "at");
     std::env::args_os().map(move |word| match word.as_encoded_bytes() {
         [b'-', b'0'..=b'9', ..] if is_at => format!(" {}", word.display()).into(),

@@ -6,7 +6,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use ringkeeper_storage::readers::directory;
 use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::{word, znode};
+use ringkeeper_tools::offline::{shell_quoted, znode};
 use ringkeeper_tools::terminal::shell_word;
 
 use crate::moment::Moment;
@@ -321,7 +321,7 @@ pub fn newest_snapshot(path: &Path, command: &str, top: Option<&str>) -> Result<
     let found = snapshot::list(&directory(path)).map_err(|error| error.to_string())?;
     let newest = found.into_iter().next().ok_or("there is no snapshot in this directory")?.path;
     let top = top.filter(|top| !top.is_empty()).map(|top| format!(" --path {}", shell_word(top))).unwrap_or_default();
-    let with_log = format!("ringkeeper-snapshot {command}{top} {}", word(path));
+    let with_log = format!("ringkeeper-snapshot {command}{top} {}", shell_quoted(path));
     eprintln!("{} is the newest snapshot. `{with_log}` adds the changes in the log", newest.display());
     Ok(newest)
 }

@@ -21,7 +21,7 @@ const RECORD_BYTES: usize = 16 << 10;
 const RECORD_EXTRA: usize = 64;
 /// Greatest size of records that do not form a complete message yet. A handshake contains certificates. If the other
 /// end sends more, the connection is closed.
-const KEPT_MAX: usize = 128 << 10;
+const PENDING_BYTES_MAX: usize = 128 << 10;
 /// Greatest text that is encrypted at once.
 pub const SEAL_BYTES_MAX: usize = 4 * RECORD_BYTES;
 /// Initial room for records without text: a greeting with certificates, tickets, an alert.
@@ -29,7 +29,7 @@ const FLIGHT_BYTES: usize = 4 << 10;
 /// Memory for output that an idle connection keeps.
 const OUTPUT_KEPT: usize = 4 << 10;
 /// Least buffer for [`Channel::open`].
-pub const BUFFER_MIN: usize = RECORD_BYTES + KEPT_MAX + RECORD_BYTES;
+pub const BUFFER_MIN: usize = RECORD_BYTES + PENDING_BYTES_MAX + RECORD_BYTES;
 
 enum End {
     Server(UnbufferedServerConnection),
@@ -39,7 +39,7 @@ enum End {
 pub struct Channel {
     end: End,
     /// Received records that are still needed.
-    kept: Vec<u8>,
+    pending: Vec<u8>,
     /// Records to be sent. The first `sent` bytes of them are sent.
     output: Vec<u8>,
     sent: usize,
@@ -82,7 +82,7 @@ impl Channel {
     }
 
     fn new(end: End) -> Channel {
-        Channel { end, kept: Vec::new(), output: Vec::new(), sent: 0, ended: false }
+        Channel { end, pending: Vec::new(), output: Vec::new(), sent: 0, ended: false }
     }
 
     fn state(&self) -> &CommonState {
@@ -119,15 +119,15 @@ impl Channel {
 
     /// The position for new records in a buffer of at least [`BUFFER_MIN`] bytes.
     pub fn input_offset(&self) -> usize {
-        RECORD_BYTES + self.kept.len()
+        RECORD_BYTES + self.pending.len()
     }
 
     /// Stores records for a later call of [`Channel::open`].
     pub fn keep(&mut self, records: &[u8]) -> Result<(), Error> {
-        if self.kept.len() + records.len() > KEPT_MAX {
+        if self.pending.len() + records.len() > PENDING_BYTES_MAX {
             return Err(too_long());
         }
-        self.kept.extend_from_slice(records);
+        self.pending.extend_from_slice(records);
         Ok(())
     }
 
@@ -135,7 +135,7 @@ impl Channel {
     /// their text, at the start of the buffer. Errors end the connection, and leave an alert in the output.
     pub fn open(&mut self, buffer: &mut [u8], new: usize) -> Result<usize, Error> {
         let end = self.input_offset() + new;
-        buffer[RECORD_BYTES..self.input_offset()].copy_from_slice(&self.kept);
+        buffer[RECORD_BYTES..self.input_offset()].copy_from_slice(&self.pending);
         let mut at = RECORD_BYTES;
         let mut filled = 0;
         loop {
@@ -163,14 +163,14 @@ impl Channel {
             }
         }
         let rest = &buffer[at..end];
-        if rest.len() > KEPT_MAX {
+        if rest.len() > PENDING_BYTES_MAX {
             return Err(too_long());
         }
         if rest.is_empty() {
-            self.kept = Vec::new();
+            self.pending = Vec::new();
         } else {
-            self.kept.clear();
-            self.kept.extend_from_slice(rest);
+            self.pending.clear();
+            self.pending.extend_from_slice(rest);
         }
         Ok(filled)
     }
@@ -180,17 +180,17 @@ impl Channel {
         self.put(|| TlsOperation::Seal(text))
     }
 
-    /// Tells the other end that no more text follows.
+    /// Sends `close_notify`: no more text follows.
     pub fn end(&mut self) -> Result<(), Error> {
         self.put(|| TlsOperation::End)
     }
 
     fn put<'a>(&mut self, operation: impl Fn() -> TlsOperation<'a>) -> Result<(), Error> {
-        let mut kept = std::mem::take(&mut self.kept);
+        let mut pending = std::mem::take(&mut self.pending);
         let done = loop {
-            match self.step(&mut kept, operation()) {
+            match self.step(&mut pending, operation()) {
                 Ok((used, step)) => {
-                    kept.drain(..used);
+                    pending.drain(..used);
                     match step {
                         Step::More => {}
                         Step::Done | Step::Ended | Step::Text(_) => break Ok(()),
@@ -199,7 +199,7 @@ impl Channel {
                 Err(error) => break Err(error),
             }
         };
-        self.kept = kept;
+        self.pending = pending;
         done
     }
 
@@ -227,7 +227,7 @@ impl Channel {
 }
 
 fn too_long() -> Error {
-    Error::General(format!("a message of more than {KEPT_MAX} bytes"))
+    Error::General(format!("a message of more than {PENDING_BYTES_MAX} bytes"))
 }
 
 /// Handles one state of rustls. Returns how many bytes of records it has used.
@@ -338,17 +338,17 @@ mod tests {
     #[test]
     fn a_message_that_does_not_end_is_not_kept() {
         let mut channel = server();
-        channel.keep(&vec![0; KEPT_MAX]).unwrap();
+        channel.keep(&vec![0; PENDING_BYTES_MAX]).unwrap();
         assert_eq!(channel.keep(&[0]), Err(too_long()));
         // A greeting that says that it has 16 MiB, in records of 16 KiB.
         let mut record = [&[HANDSHAKE_CONTENT_TYPE, 3, 1, 0x40, 0][..], &[0; RECORD_BYTES]].concat();
         record[5..9].copy_from_slice(&[1, 0xff, 0xff, 0xff]);
         let mut channel = server();
         let mut buffer = vec![0; BUFFER_MIN];
-        let refused = (0..=KEPT_MAX / RECORD_BYTES).any(|_| {
+        let refused = (0..=PENDING_BYTES_MAX / RECORD_BYTES).any(|_| {
             buffer[channel.input_offset()..][..record.len()].copy_from_slice(&record);
             channel.open(&mut buffer, record.len()).is_err()
         });
-        assert!(refused, "{} bytes are kept", channel.kept.len());
+        assert!(refused, "{} bytes are kept", channel.pending.len());
     }
 }

@@ -136,15 +136,15 @@ impl ServerContext {
     /// Checks the certificate of a resumed connection again: it may have expired since the full handshake.
     pub fn check_resumed(&self, channel: &Channel) -> Result<(), rustls::Error> {
         match (&self.check, channel.peer_certificates()) {
-            (Some(_), Some(shown @ [_, ..])) if channel.is_resumed() => self.verify_chain(shown),
+            (Some(_), Some(presented @ [_, ..])) if channel.is_resumed() => self.verify_chain(presented),
             _ => Ok(()),
         }
     }
 
     /// Checks a client's certificate and its chain at the present time. Also returns an error if clients are not asked
     /// for certificates.
-    pub fn verify_chain(&self, shown: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
-        match (&self.check, shown) {
+    pub fn verify_chain(&self, presented: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
+        match (&self.check, presented) {
             (Some(check), [certificate, others @ ..]) => {
                 check.trust.verify_chain(certificate, others, UnixTime::now(), Role::Client)
             }

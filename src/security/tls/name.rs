@@ -12,7 +12,7 @@ use super::der::{self, Element};
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const EMAIL_ADDRESS: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 1];
 /// Attributes with a short name, by OID.
-const WORDS: [(&[u8], &str); 9] = [
+const KEYWORDS: [(&[u8], &str); 9] = [
     (COMMON_NAME, "CN"),
     (&[0x55, 4, 6], "C"),
     (&[0x55, 4, 7], "L"),
@@ -96,7 +96,7 @@ pub fn is_same(one: &[u8], other: &[u8]) -> bool {
 
 /// A name in a form that can be compared. `None` if it is malformed.
 pub(super) fn parts(name: &[u8]) -> Option<Vec<Part>> {
-    canonical(name, |(kind, value)| [UTF8, PRINTABLE].contains(&value.tag) && word(kind).is_some())
+    canonical(name, |(kind, value)| [UTF8, PRINTABLE].contains(&value.tag) && keyword(kind).is_some())
 }
 
 /// Like [`parts`], but no string type counts, as in an identity.
@@ -157,15 +157,15 @@ fn decode(Element { tag, body, .. }: Element<'_>) -> Option<String> {
     }
 }
 
-fn word(kind: &[u8]) -> Option<&'static str> {
-    WORDS.iter().find(|(oid, _)| *oid == kind).map(|(_, word)| *word)
+fn keyword(kind: &[u8]) -> Option<&'static str> {
+    KEYWORDS.iter().find(|(oid, _)| *oid == kind).map(|(_, word)| *word)
 }
 
 /// Formats a name by RFC 2253.
 fn format(name: &[u8], decode: fn(Element<'_>) -> Option<String>) -> Option<String> {
     let attribute = |&(kind, value): &Attribute<'_>| {
-        let mut text = word(kind).map_or_else(|| oid_text(kind), str::to_owned) + "=";
-        if word(kind).is_some() && (matches!(value.tag, UTF8 | BMP) || LATIN1.contains(&value.tag)) {
+        let mut text = keyword(kind).map_or_else(|| oid_text(kind), str::to_owned) + "=";
+        if keyword(kind).is_some() && (matches!(value.tag, UTF8 | BMP) || LATIN1.contains(&value.tag)) {
             put_escaped(&mut text, &decode(value)?);
         } else {
             text.push('#');

@@ -398,10 +398,10 @@ pub fn is_for_server(certificate: &CertificateDer<'_>, host: &str) -> bool {
         address if !names.iter().any(is_name) => {
             // Name constraints cannot limit a wildcard for addresses.
             let common = name::common_name(parsed.subject().as_raw()).flatten();
-            common.is_some_and(|name| has_form(host, &name) && !(address.is_ok() && name.contains('*')))
+            common.is_some_and(|name| matches_pattern(host, &name) && !(address.is_ok() && name.contains('*')))
         }
         Ok(address) => has_address(&names, address),
-        Err(_) => names.iter().any(|name| matches!(name, GeneralName::DNSName(form) if has_form(host, form))),
+        Err(_) => names.iter().any(|name| matches!(name, GeneralName::DNSName(form) if matches_pattern(host, form))),
     }
 }
 
@@ -411,7 +411,7 @@ pub fn is_for_client(certificate: &CertificateDer<'_>, address: IpAddr) -> bool 
 }
 
 /// Whether a host name has the form of a name that may contain a `*` for any text without a dot.
-fn has_form(host: &str, form: &str) -> bool {
+fn matches_pattern(host: &str, form: &str) -> bool {
     let host = host.to_ascii_lowercase();
     let form = form.to_ascii_lowercase();
     let Some((begin, end)) = form.split_once('*') else { return host == form };
@@ -461,11 +461,11 @@ mod tests {
     use super::*;
     use crate::tls::{golden, store::Store};
 
-    fn judge(trusted: &[&str], name: &str, role: Role) -> String {
+    fn rejection_of(trusted: &[&str], name: &str, role: Role) -> String {
         let read = |name: &&str| Store::read(&golden(name), "changeit").unwrap().trusted;
         let trust = Trust::new(trusted.iter().flat_map(read).collect()).unwrap();
-        let shown = read(&name);
-        match trust.verify_chain(&shown[0], &shown[1..], UnixTime::now(), role) {
+        let presented = read(&name);
+        match trust.verify_chain(&presented[0], &presented[1..], UnixTime::now(), role) {
             Ok(()) => String::new(),
             Err(error) => explain(&error),
         }
@@ -494,12 +494,12 @@ mod tests {
             ("ca.pem", "sha1.pem", "it is signed with SHA-1, which is not safe"),
             ("ca.pem", "rsa1024.pem", "it has an RSA key of 1024 bits, but 2048 to 8192 are needed"),
         ] {
-            let found = judge(&[trusted], name, Role::Client);
+            let found = rejection_of(&[trusted], name, Role::Client);
             let why = found.split_once(" is refused: ").map_or(&*found, |(_, why)| why);
             assert_eq!(why, expected, "{name} with {trusted}: {found}");
         }
-        assert_eq!(judge(&["ca.pem"], "server-only.pem", Role::Server), "");
-        let refused = judge(&["other-ca.pem"], "bob.pem", Role::Client);
+        assert_eq!(rejection_of(&["ca.pem"], "server-only.pem", Role::Server), "");
+        let refused = rejection_of(&["other-ca.pem"], "bob.pem", Role::Client);
         assert!(refused.starts_with("the certificate of \"CN=bob,O=Example Org\" is refused: "), "{refused}");
     }
 
@@ -508,7 +508,11 @@ mod tests {
     fn certificates_of_companies_are_judged_as_by_java() {
         for root in ["company/root.pem", "company/root-renewed.pem"] {
             for name in ["plain", "critical-policy", "below-for-servers", "right-policy", "right-mail", "right-name"] {
-                assert_eq!(judge(&[root], &format!("company/{name}.pem"), Role::Client), "", "{name} with {root}");
+                assert_eq!(
+                    rejection_of(&[root], &format!("company/{name}.pem"), Role::Client),
+                    "",
+                    "{name} with {root}"
+                );
             }
             for name in [
                 "unknown-critical",
@@ -521,7 +525,11 @@ mod tests {
                 "too-long",
                 "below-no-authority",
             ] {
-                assert_ne!(judge(&[root], &format!("company/{name}.pem"), Role::Client), "", "{name} with {root}");
+                assert_ne!(
+                    rejection_of(&[root], &format!("company/{name}.pem"), Role::Client),
+                    "",
+                    "{name} with {root}"
+                );
             }
         }
     }
@@ -537,22 +545,22 @@ mod tests {
             ("version1.pem", "VERSION1", true),
             ("version1.pem", "other", false),
         ] {
-            let shown = &Store::read(&golden(name), "").unwrap().trusted[0];
+            let presented = &Store::read(&golden(name), "").unwrap().trusted[0];
             let host = ServerName::try_from(host).unwrap();
-            assert_eq!(is_named(&parse(shown).unwrap(), &host), expected, "{name} {host:?}");
+            assert_eq!(is_named(&parse(presented).unwrap(), &host), expected, "{name} {host:?}");
         }
         let read = |name: &str| Store::read(&golden(name), "").unwrap().trusted.remove(0);
         let bob = &read("bob.pem");
-        for (shown, host, expected) in [
+        for (presented, host, expected) in [
             (bob, "127.0.0.2", true),
             (bob, "127.0.0.1", false),
             // Its alternative names are addresses.
             (bob, "bob", false),
             (&read("version1.pem"), "VERSION1", true),
         ] {
-            assert_eq!(is_for_server(shown, host), expected, "{host}");
+            assert_eq!(is_for_server(presented, host), expected, "{host}");
         }
-        assert!(has_form("zk1.example.org", "zk*.example.org") && has_form("127.0.0.1", "127.0.0.1"));
-        assert!(!has_form("a.zk.example.org", "*.example.org") && !has_form("ab", "ab*b"));
+        assert!(matches_pattern("zk1.example.org", "zk*.example.org") && matches_pattern("127.0.0.1", "127.0.0.1"));
+        assert!(!matches_pattern("a.zk.example.org", "*.example.org") && !matches_pattern("ab", "ab*b"));
     }
 }

@@ -129,7 +129,7 @@ impl NativeLogWriter {
     /// gap in a native log counts as damage.
     pub fn append(&mut self, zxid: Zxid, payload: &[u8]) -> Result<(), StorageError> {
         match self.current {
-            Some(_) if !zxid.follows(self.end.zxid) => return Err(self.leaps(self.end.zxid, zxid)),
+            Some(_) if !zxid.follows(self.end.zxid) => return Err(self.gap_error(self.end.zxid, zxid)),
             Some(_) => {}
             // The previous transaction is known, except for the first one of an epoch.
             None if zxid.counter() > 1 => self.end.zxid = Zxid(zxid.0 - 1),
@@ -150,7 +150,7 @@ impl NativeLogWriter {
         file.append(zxid, &record)
     }
 
-    fn leaps(&self, last: Zxid, zxid: Zxid) -> StorageError {
+    fn gap_error(&self, last: Zxid, zxid: Zxid) -> StorageError {
         StorageError::Unsupported {
             path: self.dir.clone(),
             what: format!("{zxid} comes after {last}, but ringkeeper's log must not have gaps"),

@@ -76,7 +76,7 @@ pub fn parent(file: &Path) -> &Path {
 
 /// Opens a file for writing.
 pub(crate) fn open(path: &Path, options: &OpenOptions) -> io::Result<File> {
-    tell(Step::Open(path))?;
+    notify_observer(Step::Open(path))?;
     options.open(path)
 }
 
@@ -114,7 +114,7 @@ pub(crate) fn sync(file: &File, path: &Path) -> io::Result<()> {
         return Ok(());
     }
     file.sync_all()?;
-    tell(Step::Sync(path))
+    notify_observer(Step::Sync(path))
 }
 
 /// Like [`sync`], without the times of the file: so a file that was overwritten in place takes one write to the device.
@@ -123,7 +123,7 @@ pub(crate) fn sync_data(file: &File, path: &Path) -> io::Result<()> {
         return Ok(());
     }
     file.sync_data()?;
-    tell(Step::Sync(path))
+    notify_observer(Step::Sync(path))
 }
 
 /// Flushes a file that another process may have written without a flush, and removes it from the page cache, so that
@@ -136,7 +136,9 @@ pub(crate) fn settle(path: &Path) -> io::Result<()> {
 }
 
 pub fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
-    tell(Step::Rename(from, to)).and_then(|()| fs::rename(from, to)).map_err(StorageError::io("rename", from))
+    notify_observer(Step::Rename(from, to))
+        .and_then(|()| fs::rename(from, to))
+        .map_err(StorageError::io("rename", from))
 }
 
 /// Moves a file to another directory. Returns its new path.
@@ -146,7 +148,7 @@ pub(crate) fn move_into(dir: &Path, path: &Path) -> Result<PathBuf, StorageError
 }
 
 pub fn remove(path: &Path) -> Result<(), StorageError> {
-    tell(Step::Remove(path)).and_then(|()| fs::remove_file(path)).map_err(StorageError::io("remove", path))
+    notify_observer(Step::Remove(path)).and_then(|()| fs::remove_file(path)).map_err(StorageError::io("remove", path))
 }
 
 /// Removes a file durably. Returns whether it existed.
@@ -158,7 +160,7 @@ pub(crate) fn discard(path: &Path) -> Result<bool, StorageError> {
 }
 
 pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
-    tell(Step::Link(from, to))?;
+    notify_observer(Step::Link(from, to))?;
     fs::hard_link(from, to)
 }
 
@@ -172,7 +174,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), StorageError> {
     if dir.is_dir() {
         return Ok(());
     }
-    tell(Step::CreateDir(dir)).and_then(|()| fs::create_dir(dir)).map_err(StorageError::io("create", dir))
+    notify_observer(Step::CreateDir(dir)).and_then(|()| fs::create_dir(dir)).map_err(StorageError::io("create", dir))
 }
 
 /// Removes a file, a symbolic link, or a directory with its content.
@@ -183,7 +185,7 @@ pub(crate) fn remove_all(path: &Path) -> Result<(), StorageError> {
     for child in list(path)? {
         remove_all(&child)?;
     }
-    tell(Step::Remove(path)).and_then(|()| fs::remove_dir(path)).map_err(StorageError::io("remove", path))
+    notify_observer(Step::Remove(path)).and_then(|()| fs::remove_dir(path)).map_err(StorageError::io("remove", path))
 }
 
 /// Makes the names in a directory durable.
@@ -192,7 +194,7 @@ pub fn sync_dir(dir: &Path) -> Result<(), StorageError> {
         return Ok(());
     }
     let synced = File::open(dir).and_then(|file| file.sync_all());
-    synced.and_then(|()| tell(Step::SyncDir(dir))).map_err(StorageError::io("fsync", dir))
+    synced.and_then(|()| notify_observer(Step::SyncDir(dir))).map_err(StorageError::io("fsync", dir))
 }
 
 #[cfg(any(test, feature = "sim"))]
@@ -213,12 +215,12 @@ pub fn observe<T>(observer: Observer, work: impl FnOnce() -> T) -> T {
 }
 
 #[cfg(any(test, feature = "sim"))]
-fn tell(step: Step<'_>) -> io::Result<()> {
+fn notify_observer(step: Step<'_>) -> io::Result<()> {
     OBSERVER.with_borrow_mut(|observer| observer.as_mut().map_or(Ok(()), |observer| observer(step)))
 }
 
 #[cfg(not(any(test, feature = "sim")))]
 #[inline(always)]
-fn tell(_: Step<'_>) -> io::Result<()> {
+fn notify_observer(_: Step<'_>) -> io::Result<()> {
     Ok(())
 }

@@ -153,7 +153,7 @@ mod tests {
         let test = std::thread::current().name().unwrap().to_owned();
         let mut again = Command::new(std::env::current_exe().unwrap());
         let output = again.args(["--exact", &test]).env(FILE, dir.path().join("file")).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(1) && said.contains("a mapped file cannot be read"), "{output:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && stderr.contains("a mapped file cannot be read"), "{output:?}");
     }
 }

@@ -26,7 +26,7 @@ pub struct Reader {
     file: File,
     len: u64,
     at: u64,
-    asked: u64,
+    requested: u64,
 }
 
 impl Reader {
@@ -34,7 +34,7 @@ impl Reader {
     pub fn new(file: File) -> io::Result<Reader> {
         let len = file.metadata()?.len();
         let _ = fadvise(&file, 0, None, Advice::Sequential);
-        Ok(Reader { file, len, at: 0, asked: 0 })
+        Ok(Reader { file, len, at: 0, requested: 0 })
     }
 }
 
@@ -42,9 +42,9 @@ impl Read for Reader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let to = (self.at + AHEAD_BYTES).min(self.len);
         // Requests at least half of the distance at once, except at the end.
-        if to - self.asked.min(to) >= AHEAD_BYTES / 2 || (to == self.len && self.asked < to) {
-            prefetch(&self.file, self.asked, to);
-            self.asked = to;
+        if to - self.requested.min(to) >= AHEAD_BYTES / 2 || (to == self.len && self.requested < to) {
+            prefetch(&self.file, self.requested, to);
+            self.requested = to;
         }
         let len = self.file.read(into)?;
         self.at += len as u64;
@@ -67,21 +67,21 @@ mod tests {
             std::fs::write(&path, &bytes).unwrap();
             let mut reader = Reader::new(File::open(&path).unwrap()).unwrap();
             let mut found = Vec::new();
-            let mut asked = 0;
+            let mut requested = 0;
             let mut piece = vec![0; 1 << 20];
             loop {
-                let before = (reader.at, reader.asked);
+                let before = (reader.at, reader.requested);
                 let read = reader.read(&mut piece).unwrap();
-                assert!(reader.asked >= before.1 && reader.asked <= (before.0 + AHEAD_BYTES).min(len));
-                asked += u64::from(reader.asked > before.1);
+                assert!(reader.requested >= before.1 && reader.requested <= (before.0 + AHEAD_BYTES).min(len));
+                requested += u64::from(reader.requested > before.1);
                 if read == 0 {
                     break;
                 }
                 found.extend_from_slice(&piece[..read]);
             }
             assert!(found == bytes, "other bytes, of {len}");
-            assert_eq!(reader.asked, len);
-            assert!(asked <= 2 + len / (AHEAD_BYTES / 2), "{asked} times for {len} bytes");
+            assert_eq!(reader.requested, len);
+            assert!(requested <= 2 + len / (AHEAD_BYTES / 2), "{requested} times for {len} bytes");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Kept histories: the directories `older-history.N`, with files that the server has replaced and never reads again.
+//! Archives: the directories `older-history.N`, with files that the server has replaced and never reads again.
 //!
 //! The files are hard links, so keeping them is fast and takes no new space. With a separate `dataLogDir`, a history
 //! has a directory beside the snapshots and one beside the log, and the first names the second in its file `logDir`.
@@ -92,18 +92,18 @@ impl Archive {
 
     fn with_note(dirs: &DataDirs, note: Note) -> Result<Archive, StorageError> {
         let number = names(dirs)?.last().map_or(0, |(number, _)| *number).saturating_add(1);
-        let mut kept = Archive::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
-        for dir in kept.parts() {
+        let mut archive = Archive::open(dirs, &format!("{OLDER_HISTORY}.{number}"));
+        for dir in archive.parts() {
             files::create_dir(dir)?;
             files::sync_dir(dir.parent().expect("it has a name"))?;
         }
         // Without these copies, the history only stays for longer.
         for name in [IDENTITY, POSITIONS] {
-            let _ = files::copy(&dirs.snapshots.join(name), &kept.dirs.snapshots.join(name));
+            let _ = files::copy(&dirs.snapshots.join(name), &archive.dirs.snapshots.join(name));
         }
-        match kept.write_note(note) {
+        match archive.write_note(note) {
             Err(error) if !error.is_full() => Err(error),
-            _ => Ok(kept),
+            _ => Ok(archive),
         }
     }
 
@@ -132,7 +132,7 @@ impl Archive {
     }
 
     /// The path that a file of the data directories has here.
-    pub(crate) fn place_of(&self, file: &Path) -> PathBuf {
+    pub(crate) fn path_of(&self, file: &Path) -> PathBuf {
         let is_log = segments::sequence_of(file).is_some() || apache_log::is_log(file);
         let dir = if is_log { &self.dirs.log } else { &self.dirs.snapshots };
         dir.join(file.file_name().expect("a file of a directory has a name"))
@@ -140,13 +140,13 @@ impl Archive {
 
     /// Adds hard links, which are not durable yet. Returns the files for which that failed.
     fn link<P: AsRef<Path>>(&self, paths: impl IntoIterator<Item = P>) -> Vec<P> {
-        paths.into_iter().filter(|file| files::link(file.as_ref(), &self.place_of(file.as_ref())).is_err()).collect()
+        paths.into_iter().filter(|file| files::link(file.as_ref(), &self.path_of(file.as_ref())).is_err()).collect()
     }
 
     /// Adds files durably. Copies them if the file system has no hard links.
     pub(crate) fn add(&self, paths: &[impl AsRef<Path>]) -> Result<(), StorageError> {
         for file in self.link(paths.iter().map(AsRef::as_ref)) {
-            let place = self.place_of(file);
+            let place = self.path_of(file);
             let unfinished = place.with_file_name(UNFINISHED);
             files::copy(file, &unfinished)?;
             files::rename(&unfinished, &place)?;
@@ -168,20 +168,20 @@ impl fmt::Display for Archive {
     }
 }
 
-/// All kept histories, oldest first. Those with the names of earlier releases come before the others.
+/// All archives, oldest first. Those with the names of earlier releases come before the others.
 pub fn list(dirs: &DataDirs) -> Result<Vec<Archive>, StorageError> {
     let open = |(_, name): (u64, String)| {
-        let kept = Archive::open(dirs, &name);
-        match (kept.dirs.snapshots.exists(), kept.dirs.log.exists()) {
-            (false, _) => Archive { dirs: DataDirs::same(&kept.dirs.log), ..kept },
-            (_, false) => Archive { dirs: DataDirs::same(&kept.dirs.snapshots), ..kept },
-            _ => kept,
+        let archive = Archive::open(dirs, &name);
+        match (archive.dirs.snapshots.exists(), archive.dirs.log.exists()) {
+            (false, _) => Archive { dirs: DataDirs::same(&archive.dirs.log), ..archive },
+            (_, false) => Archive { dirs: DataDirs::same(&archive.dirs.snapshots), ..archive },
+            _ => archive,
         }
     };
     Ok(names(dirs)?.into_iter().map(open).collect())
 }
 
-/// The names of the kept histories, each with its number or 0.
+/// The names of the archives, each with its number or 0.
 fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
     let numbered = |path: &PathBuf| {
         let name = path.file_name()?.to_str()?;
@@ -194,8 +194,8 @@ fn names(dirs: &DataDirs) -> Result<BTreeSet<(u64, String)>, StorageError> {
     Ok(files::list(&dirs.snapshots)?.union(&files::list(&dirs.log)?).filter_map(numbered).collect())
 }
 
-/// Whether this is a directory of a kept history.
-pub(crate) fn is_kept(dir: &Path) -> bool {
+/// Whether this is a directory of an archive.
+pub(crate) fn is_archive(dir: &Path) -> bool {
     // `before-restore` is a symbolic link.
     let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
     dir.join(ARCHIVE_NOTE).exists() || dir.file_name().is_some_and(|it| it.to_string_lossy().starts_with(OLDER_HISTORY))
@@ -220,31 +220,31 @@ pub fn before_replacement(dirs: &DataDirs, last: Zxid, replacement: &Tree) -> Re
         base: base.map(|zxid| zxid.0),
         last_segment,
     };
-    let keep = |kept: Archive| {
+    let keep = |archive: Archive| {
         // Copies delay the server. They are needless if the data guard has found no committed write missing.
         let is_proven = reason == Reason::CatchUp && dirs.snapshots.join(IDENTITY).exists();
         let needed = if is_proven { Vec::new() } else { files_from(dirs, base)? };
-        let mut unlinked = kept.link(all);
+        let mut unlinked = archive.link(all);
         unlinked.retain(|file| needed.contains(file));
-        kept.add(&unlinked).map(|()| kept)
+        archive.add(&unlinked).map(|()| archive)
     };
-    let kept = match Archive::with_note(dirs, note).and_then(keep) {
+    let archive = match Archive::with_note(dirs, note).and_then(keep) {
         // A purge may remove the directory meanwhile.
         Err(error) if reason == Reason::CatchUp && (error.is_full() || error.is_not_found()) => {
             tracing::warn!("The history before the catch-up is not kept: {error}");
             return Ok(());
         }
-        kept => kept?,
+        archive => archive?,
     };
     match reason {
         Reason::Replacement if replacement.zxid() < last => tracing::warn!(
-            "The leader's data may lack writes that this server had. The old files are kept in {kept}. \
+            "The leader's data may lack writes that this server had. The old files are kept in {archive}. \
              `ringkeeper recover` compares them"
         ),
-        _ => tracing::info!("Keeping the replaced files in {kept}"),
+        _ => tracing::info!("Keeping the replaced files in {archive}"),
     }
-    if is_restore && let Err(error) = name_as_before_restore(&kept.dirs.snapshots) {
-        tracing::warn!("{BEFORE_RESTORE} does not lead to {kept}: {error}");
+    if is_restore && let Err(error) = name_as_before_restore(&archive.dirs.snapshots) {
+        tracing::warn!("{BEFORE_RESTORE} does not lead to {archive}: {error}");
     }
     Ok(())
 }
@@ -255,14 +255,14 @@ fn is_restored(zxid: Zxid) -> bool {
 }
 
 /// Scripts that undo a restore know this name, so it is a symbolic link.
-fn name_as_before_restore(kept: &Path) -> Result<(), StorageError> {
-    let link = kept.with_file_name(BEFORE_RESTORE);
-    let older = kept.with_file_name(BEFORE_RESTORE_OLD);
+fn name_as_before_restore(archive: &Path) -> Result<(), StorageError> {
+    let link = archive.with_file_name(BEFORE_RESTORE);
+    let older = archive.with_file_name(BEFORE_RESTORE_OLD);
     if link.symlink_metadata().is_ok() {
         if_there(files::remove_all(&older))?;
         files::rename(&link, &older)?;
     }
-    files::symlink(kept.file_name().unwrap_or_default().as_ref(), &link)
+    files::symlink(archive.file_name().unwrap_or_default().as_ref(), &link)
 }
 
 /// Keeps all files for good, because they contradict the quorum's tree. If two histories have used the same zxids, a
@@ -279,9 +279,9 @@ pub fn before_conflict(dirs: &DataDirs) -> Result<String, StorageError> {
             places.push(earlier.to_string());
         }
     }
-    let kept = Archive::create(dirs, Reason::Conflict, None)?;
-    kept.add(&files_from(dirs, None)?)?;
-    places.push(kept.to_string());
+    let archive = Archive::create(dirs, Reason::Conflict, None)?;
+    archive.add(&files_from(dirs, None)?)?;
+    places.push(archive.to_string());
     Ok(places.join(" and "))
 }
 
@@ -292,7 +292,7 @@ pub(crate) fn needed_files(dirs: &DataDirs) -> Result<Vec<PathBuf>, StorageError
 
 /// The last snapshot that is known to be intact.
 fn base(dirs: &DataDirs) -> Result<Option<Zxid>, StorageError> {
-    let intact = snapshot_marker::noted(&dirs.snapshots).first().map(|noted| noted.zxid);
+    let intact = snapshot_marker::recorded(&dirs.snapshots).first().map(|noted| noted.zxid);
     Ok(snapshot::list_by_name(&dirs.snapshots)?.iter().map(|file| file.zxid).find(|zxid| Some(*zxid) <= intact))
 }
 

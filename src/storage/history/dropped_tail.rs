@@ -58,16 +58,16 @@ pub(crate) fn find(logs: &Logs, received: Option<Zxid>, dirs: &DataDirs) -> Resu
     // The spares will get the transactions of the other history.
     let current = segments::last_used(&dirs.log)?;
     segments.retain(|segment| Some(segment) <= current.as_ref());
-    let is_due = segments.last().is_some_and(|segment| !segments::has_other_name(segment));
+    let is_due = segments.last().is_some_and(|segment| !segments::has_hard_link(segment));
     Ok(is_due.then_some(DroppedTail { first: known.next(), last, snapshot: snapshot.path, segments }))
 }
 
 /// Returns the directory of the links. After a crash in between, the next start makes another one.
 pub(crate) fn keep(tail: &DroppedTail, dirs: &DataDirs) -> Result<Archive, StorageError> {
-    let kept = Archive::create(dirs, Reason::Conflict, None)?;
-    fork::add_snapshot(&kept, &tail.snapshot);
-    kept.add(&tail.segments)?;
-    Ok(kept)
+    let archive = Archive::create(dirs, Reason::Conflict, None)?;
+    fork::add_snapshot(&archive, &tail.snapshot);
+    archive.add(&tail.segments)?;
+    Ok(archive)
 }
 
 /// Whether `prepare-apache` has converted the log up to its end. What Apache's log lacks then, a leader has truncated.
@@ -108,7 +108,7 @@ mod tests {
         (recovery.data_tree.tree().zxid().0, recovery.data_tree.tree().get("/n120").is_some())
     }
 
-    fn is_kept(dir: &TempDir, number: u32) -> bool {
+    fn is_archived(dir: &TempDir, number: u32) -> bool {
         dir.path().join(format!("older-history.{number}")).exists()
     }
 
@@ -121,7 +121,7 @@ mod tests {
         for _ in 0..2 {
             assert_eq!(start(dir.path()), (SECOND + 5, false));
         }
-        assert!(!is_kept(&dir, 2) && !segments::has_other_name(&segments::path(dir.path(), spare)));
+        assert!(!is_archived(&dir, 2) && !segments::has_hard_link(&segments::path(dir.path(), spare)));
         for (sequence, path) in segments::list(dir.path()).unwrap() {
             segments::prepare(dir.path(), sequence + 100, segments::file_bytes(0), 9, Some(&path)).unwrap();
         }
@@ -135,7 +135,7 @@ mod tests {
         let is_prepared = || for_apache::prepare(&DataDirs::same(dir.path()), false, true, true).is_ok();
         assert_eq!([is_prepared(), is_prepared()], [false; 2]);
         start(dir.path());
-        assert!(is_kept(&dir, 1) && is_prepared());
+        assert!(is_archived(&dir, 1) && is_prepared());
     }
 
     #[test]
@@ -146,7 +146,7 @@ mod tests {
         for dir in [stopped, caught_up] {
             add_apache_log(&dir, SECOND + 1..=SECOND + 5);
             assert_eq!(start(dir.path()), (SECOND + 5, true));
-            assert!(!is_kept(&dir, 1));
+            assert!(!is_archived(&dir, 1));
         }
     }
 
@@ -160,7 +160,7 @@ mod tests {
             add_apache_log(&dir, 51..=118);
             add_apache_log(&dir, SECOND + 1..=SECOND + 5);
             assert_eq!(start(dir.path()), (SECOND + 5, false));
-            assert_eq!(is_kept(&dir, 1), is_expected);
+            assert_eq!(is_archived(&dir, 1), is_expected);
         }
     }
 }

@@ -130,7 +130,7 @@ pub(crate) fn resolve(fork: &Fork, dirs: &DataDirs) -> Result<Archive, StorageEr
     }
     aside.sync()?;
     files::sync_dir(&dirs.log)?;
-    snapshot_marker::forget_which(&dirs.snapshots)?;
+    snapshot_marker::clear_snapshot_ids(&dirs.snapshots)?;
     Ok(aside)
 }
 
@@ -140,8 +140,8 @@ pub(crate) fn discarded_snapshots(fork: &Fork, dirs: &DataDirs) -> Result<Vec<Sn
     let (later, older): (Vec<_>, Vec<_>) =
         snapshot::list_by_name(&dirs.snapshots)?.into_iter().partition(|file| file.zxid >= fork.first);
     let logs = apache_log::list(&dirs.log)?;
-    let goes_on = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
-    let can_be_made_again = fork.newer == Side::Native || older.first().is_some_and(|older| goes_on(older.zxid));
+    let continues = |from: Zxid| logs.iter().any(|log| log.zxid <= from || log.zxid.follows(from));
+    let can_be_made_again = fork.newer == Side::Native || older.first().is_some_and(|older| continues(older.zxid));
     Ok(if can_be_made_again { later } else { Vec::new() })
 }
 
@@ -160,7 +160,7 @@ fn move_later_snapshots(aside: &Path, later: &[SnapshotFile], dirs: &DataDirs) -
     }
     let place = aside.join(LATER_SNAPSHOTS);
     files::create_dir(&place)?;
-    for file in &later {
+    for file in later {
         files::move_into(&place, &file.path)?;
     }
     files::sync_dir(&place)?;

@@ -14,7 +14,7 @@ use crate::fs::files;
 use crate::history::archive::{self, RetentionBudget};
 use crate::log::apache_log;
 use crate::readers::check_snapshot;
-use crate::snapshot::{self, SnapshotFile};
+use crate::snapshot;
 
 /// Files and directories that can be deleted, in this order, so that a crash in between leaves no gap.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -105,7 +105,7 @@ pub fn finish(dirs: &DataDirs) -> Result<(), StorageError> {
         files::remove(&file.path)?;
     }
     files::sync_dir(&dirs.log)?;
-    snapshot_marker::forget_which(&dirs.snapshots)?;
+    snapshot_marker::clear_snapshot_ids(&dirs.snapshots)?;
     clear_in_doubt(&dirs.snapshots)?;
     if planted::is(Bug::MarkerRemovedFirst) {
         return files::sync_dir(&dirs.snapshots);
@@ -139,40 +139,40 @@ fn history_files(dirs: &DataDirs) -> Result<impl Iterator<Item = PathBuf>, Stora
     Ok(snapshots.chain(segments).chain(logs))
 }
 
-/// Moves corrupt snapshots and logs to a kept history, and marks the data as in doubt. An Apache server ignores the
+/// Moves corrupt snapshots and logs to an archive, and marks the data as in doubt. An Apache server ignores the
 /// mark, so this also resets the current epoch. Returns the new places of the files, as text.
 pub fn set_aside(dirs: &DataDirs) -> Result<String, StorageError> {
     mark_in_doubt(&dirs.snapshots)?;
     epoch::lower_current(&dirs.snapshots, Epoch::default())?;
-    let kept = Archive::create(dirs, Reason::Corruption, None)?;
-    move_history(dirs, &kept).map(|()| kept.to_string())
+    let archive = Archive::create(dirs, Reason::Corruption, None)?;
+    move_history(dirs, &archive).map(|()| archive.to_string())
 }
 
 /// Keeps the data of a stopped server for good, so that it starts without any. A member then joins any ensemble. After
 /// a crash in between, it is in doubt.
 pub fn archive_all(dirs: &DataDirs, is_member: bool) -> Result<Archive, StorageError> {
-    let kept = Archive::create(dirs, Reason::Conflict, None)?;
+    let archive = Archive::create(dirs, Reason::Conflict, None)?;
     mark_in_doubt(&dirs.snapshots)?;
     // The next start would finish an interrupted replacement.
     let replacement = pending(&dirs.snapshots)?.map(|file| file.path);
     let epochs = [CURRENT_EPOCH, ACCEPTED_EPOCH].map(|name| dirs.snapshots.join(name));
     for path in epochs.into_iter().filter(|path| path.exists()).chain(replacement) {
-        files::rename(&path, &kept.place_of(&path))?;
+        files::rename(&path, &archive.path_of(&path))?;
     }
-    move_history(dirs, &kept)?;
+    move_history(dirs, &archive)?;
     if is_member { identity::discard(&dirs.snapshots) } else { identity::remove(&dirs.snapshots) }?;
-    clear_in_doubt(&dirs.snapshots).map(|()| kept)
+    clear_in_doubt(&dirs.snapshots).map(|()| archive)
 }
 
-/// Moves all snapshots and logs to `kept`.
-fn move_history(dirs: &DataDirs, kept: &Archive) -> Result<(), StorageError> {
+/// Moves all snapshots and logs to `archive`.
+fn move_history(dirs: &DataDirs, archive: &Archive) -> Result<(), StorageError> {
     // With links, a crash cannot split the history. A copy could fail on a corrupt file.
     let (linked, others): (Vec<_>, Vec<_>) =
-        history_files(dirs)?.partition(|path| files::link(path, &kept.place_of(path)).is_ok());
+        history_files(dirs)?.partition(|path| files::link(path, &archive.path_of(path)).is_ok());
     for path in others {
-        files::rename(&path, &kept.place_of(&path))?;
+        files::rename(&path, &archive.path_of(&path))?;
     }
-    kept.sync()?;
+    archive.sync()?;
     // The next log begins with the first transaction, so it needs no snapshot.
     snapshot_marker::forget(&dirs.snapshots)?;
     for path in linked.iter() {
@@ -306,10 +306,10 @@ mod tests {
         segments::prepare(&log_dir, 7, segments::file_bytes(0), 7, None).unwrap();
         fs::write(log_dir.join("log.5"), b"kept").unwrap();
         let places = set_aside(&DataDirs { snapshots: dir.path().to_owned(), log: log_dir.clone() });
-        let kept = fs::read(log_dir.join(KEPT).join("log.5"));
+        let archive = fs::read(log_dir.join(KEPT).join("log.5"));
         let count = fs::read_dir(log_dir.join(KEPT)).map(Iterator::count);
         fs::remove_dir_all(&log_dir).unwrap();
-        assert_eq!(kept.unwrap(), b"kept");
+        assert_eq!(archive.unwrap(), b"kept");
         assert_eq!(count.unwrap(), 3);
         assert_eq!(fs::read_dir(dir.path().join(KEPT)).unwrap().count(), 3, "the snapshots, and logDir");
         assert!(places.unwrap().ends_with(&format!(" and {}", log_dir.join(KEPT).display())));
@@ -333,8 +333,9 @@ mod tests {
                 segments::prepare(dir.path(), 1, segments::file_bytes(0), 8, None).unwrap();
             }
             set_aside(&DataDirs::same(dir.path())).unwrap();
-            let mut all = archive::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|kept| kept.dirs.log);
-            let aside = all.find(|kept| fs::read_dir(kept).unwrap().count() == 7).expect("one has all files");
+            let mut all =
+                archive::list(&DataDirs::same(dir.path())).unwrap().into_iter().map(|archive| archive.dirs.log);
+            let aside = all.find(|archive| fs::read_dir(archive).unwrap().count() == 7).expect("one has all files");
             assert!(names.map(|name| fs::read(aside.join(name)).unwrap()) == whole, "after {steps} steps");
             if done {
                 return;

@@ -1,6 +1,6 @@
 //! Cuts the log in place after a TRUNC. The cost depends on the discarded transactions and on one segment.
 //!
-//! 1. The discarded transactions are copied into a [kept history](kept).
+//! 1. The discarded transactions are copied into an [archive].
 //! 2. Each used segment behind the cut is atomically replaced by an unused one, the newest first. No name disappears,
 //!    so a missing segment always means a mishap.
 //! 3. The segment with the cut loses its later blocks. Then the rest of its last block is zeroed, sector by sector from
@@ -54,19 +54,19 @@ pub fn cut(dirs: &DataDirs, zxid: Zxid, salt: fn() -> u64) -> Result<Option<Cut>
         _ => return Ok(None),
     };
     let (first, later) = cut.segments.split_first().expect("one segment has the cut");
-    let kept = unless_full(keep(dirs, first.sequence, cut.end, &discarded, salt))?;
+    let archive = unless_full(keep(dirs, first.sequence, cut.end, &discarded, salt))?;
     for segment in later.iter().rev() {
         segments::prepare(&dirs.log, segment.sequence, segment.bytes, salt(), None)?;
     }
     let path = segments::path(&dirs.log, first.sequence);
-    if segments::has_other_name(&path) {
+    if segments::has_hard_link(&path) {
         unshare(&path, first.bytes)?;
         files::sync_dir(&dirs.log)?;
     }
     shorten(&path, cut.end.end, first.bytes).map_err(StorageError::io("truncate", &path))?;
-    if let Some(kept) = kept {
-        unless_full(kept.add(&[path]))?;
-        tracing::info!("Keeping the transactions after {zxid} in {kept}");
+    if let Some(archive) = archive {
+        unless_full(archive.add(&[path]))?;
+        tracing::info!("Keeping the transactions after {zxid} in {archive}");
     }
     Ok(Some(cut))
 }
@@ -112,27 +112,27 @@ fn keep(
     discarded: &[Entry],
     salt: fn() -> u64,
 ) -> Result<Archive, StorageError> {
-    let kept = Archive::create(dirs, Reason::Truncation, Some(sequence + 1))?;
+    let archive = Archive::create(dirs, Reason::Truncation, Some(sequence + 1))?;
     let record_bytes = discarded.iter().map(|entry| format::record_bytes(entry.payload.len())).sum::<usize>();
     let bytes = (format::HEAD_BYTES + record_bytes) as u64;
-    let mut tail = NativeLogWriter::new(&kept.dirs.log, sequence + 1, bytes, salt).after(end);
+    let mut tail = NativeLogWriter::new(&archive.dirs.log, sequence + 1, bytes, salt).after(end);
     for entry in discarded.iter() {
         tail.append(entry.zxid, &entry.payload)?;
     }
     tail.finish()?;
     let mut earlier = archive::needed_files(dirs)?;
     earlier.retain(|file| segments::sequence_of(file) < Some(sequence));
-    kept.add(&earlier).map(|()| kept)
+    archive.add(&earlier).map(|()| archive)
 }
 
 /// A full disk must not keep the server out of the ensemble, because a TRUNC usually discards nothing of value.
-fn unless_full<T>(kept: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
-    match kept {
+fn unless_full<T>(archive: Result<T, StorageError>) -> Result<Option<T>, StorageError> {
+    match archive {
         Err(error) if error.is_full() => {
             tracing::warn!("The history before the truncation is not kept completely: {error}");
             Ok(None)
         }
-        kept => kept.map(Some),
+        archive => archive.map(Some),
     }
 }
 
@@ -210,7 +210,10 @@ mod tests {
             log.finish().unwrap();
             assert_eq!(last_of(&dirs), next);
             assert!(cut(&dirs, Zxid(zxid + 1), || 9).unwrap().is_none(), "that is not in the log");
-            assert_eq!(archive::list(&dirs).unwrap().iter().map(|kept| last_of(&kept.dirs)).collect::<Vec<_>>(), lasts);
+            assert_eq!(
+                archive::list(&dirs).unwrap().iter().map(|archive| last_of(&archive.dirs)).collect::<Vec<_>>(),
+                lasts
+            );
             lasts.push(next);
         }
     }

@@ -157,7 +157,7 @@ impl Event {
         json
     }
 
-    /// Says what happened. May contain control characters from clients.
+    /// Describes what happened. May contain control characters from clients.
     pub fn message(&self) -> String {
         let text = &self.text;
         let member = self.member.unwrap_or(-1);

@@ -84,7 +84,7 @@ impl Gap {
         json
     }
 
-    /// Says what is missing, without the times.
+    /// Describes what is missing, without the times.
     pub fn message(&self) -> String {
         let server = self.server.map_or_else(|| "the server".to_owned(), |id| format!("server {id}"));
         let counted = |noun: &str| format!("{} {noun}{}", self.count, if self.count == 1 { "" } else { "s" });

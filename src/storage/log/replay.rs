@@ -77,7 +77,7 @@ impl Replay<'_> {
     }
 
     /// Whether to skip this transaction.
-    pub fn leaves_out(&self, zxid: Zxid) -> bool {
+    pub fn skips(&self, zxid: Zxid) -> bool {
         self.until.is_some_and(|until| zxid > until)
     }
 

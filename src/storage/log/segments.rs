@@ -118,7 +118,7 @@ fn prepare_with(
     let recycled = match recycled {
         // An operator has deleted it.
         Some(old) if !old.exists() => None,
-        Some(old) if is_copied_on_write(old) || has_other_name(old) => {
+        Some(old) if is_copied_on_write(old) || has_hard_link(old) => {
             files::remove(old)?;
             None
         }
@@ -174,7 +174,7 @@ pub fn make(
 
 /// btrfs allocates new blocks for each write, so a flush can fail on a full disk. Files for which this was switched off
 /// while they were empty keep their blocks.
-fn write_in_place(file: &File) {
+fn disable_copy_on_write(file: &File) {
     if is_on_btrfs(file) {
         let flags = rustix::fs::ioctl_getflags(file).unwrap_or(IFlags::empty());
         if let Err(error) = rustix::fs::ioctl_setflags(file, flags | IFlags::NOCOW) {
@@ -192,7 +192,7 @@ fn is_copied_on_write(path: &Path) -> bool {
 }
 
 /// Whether a hard link keeps the content of this segment, as in `older-history.N`.
-pub(crate) fn has_other_name(path: &Path) -> bool {
+pub(crate) fn has_hard_link(path: &Path) -> bool {
     path.metadata().is_ok_and(|file| file.nlink() > 1)
 }
 
@@ -235,18 +235,18 @@ pub(crate) fn trim(dir: &Path, recovered: &mut Recovered) {
 /// appears later, or the flush might overwrite new records.
 pub fn wait_for_writes(dir: &Path) -> Result<(), StorageError> {
     let begin = Instant::now();
-    let mut is_told = false;
+    let mut has_warned = false;
     for (_, path) in list(dir)? {
         // NFS locks only files that are open for writing.
         let file = OpenOptions::new().read(true).write(true).open(&path).map_err(StorageError::io("open", &path))?;
         // File systems without locks give other errors.
         while flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
-            if !is_told && begin.elapsed() > WRITE_WARNING_DELAY {
+            if !has_warned && begin.elapsed() > WRITE_WARNING_DELAY {
                 tracing::warn!(
                     "The disk has not finished the last write of the previous process to {}. The start waits for it",
                     path.display()
                 );
-                is_told = true;
+                has_warned = true;
             }
             thread::sleep(WRITE_PAUSE);
         }
@@ -291,7 +291,7 @@ fn allocate(file: &File, bytes: u64) -> bool {
 /// Writes directly to the device in small pieces, so that a flush of the log waits for at most one of them. An fsync of
 /// a whole cached segment would delay flushes by tens of milliseconds.
 fn fill(path: &Path, file: &File, bytes: u64, has_time: &mut dyn FnMut() -> bool) -> io::Result<()> {
-    write_in_place(file);
+    disable_copy_on_write(file);
     // A crash may have left a longer file.
     file.set_len(bytes)?;
     let is_allocated = allocate(file, bytes);
@@ -550,12 +550,12 @@ fn replay_segment(
     let start = replay.last();
     let mut applied = 0;
     thread::scope(|scope| {
-        let (give, take) = mpsc::sync_channel(BATCHES_AHEAD);
-        let reader = scope.spawn(move || decode(path, segment, (header, next), start, &give));
+        let (sender, take) = mpsc::sync_channel(BATCHES_AHEAD);
+        let reader = scope.spawn(move || decode(path, segment, (header, next), start, &sender));
         // The iterator is dropped after an error, so that the other thread ends too.
         for (batch, hints) in take {
             for (index, decoded) in batch.iter().enumerate() {
-                if !replay.leaves_out(decoded.logged.header.zxid) {
+                if !replay.skips(decoded.logged.header.zxid) {
                     apply(path, decoded, hints.fetch(index, replay.data_tree.tree()), replay)?;
                     applied += 1;
                 }
@@ -580,7 +580,7 @@ fn decode<'a>(
     segment: &'a [u8],
     (header, next): (&SegmentHeader, Option<SegmentLink>),
     start: Zxid,
-    give: &SyncSender<(Vec<Decoded<'a>>, TxnHints)>,
+    sender: &SyncSender<(Vec<Decoded<'a>>, TxnHints)>,
 ) -> Result<(Walk, Option<Zxid>), StorageError> {
     let mut first = None;
     let mut batch = Vec::new();
@@ -598,11 +598,11 @@ fn decode<'a>(
         if record.position + payload.len() as u64 - batch[0].position >= BATCH_BYTES {
             let empty = Vec::with_capacity(batch.len());
             // If applying has failed, the receiver is gone, and reports that error.
-            let _ = give.send((mem::replace(&mut batch, empty), mem::take(&mut hints)));
+            let _ = sender.send((mem::replace(&mut batch, empty), mem::take(&mut hints)));
         }
         Ok(())
     })?;
-    let _ = give.send((batch, hints));
+    let _ = sender.send((batch, hints));
     Ok((walk, first))
 }
 

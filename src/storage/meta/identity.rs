@@ -73,7 +73,7 @@ pub fn discard(dir: &Path) -> Result<(), StorageError> {
     save(dir, &incomplete())
 }
 
-/// Notes that a standalone server is about to continue a member's data after `last`.
+/// Records that a standalone server is about to continue a member's data after `last`.
 pub(crate) fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageError> {
     let Some(mut identity) = load(dir)?.filter(|identity| identity.owner.is_some()) else { return Ok(()) };
     identity.lineage.push(EpochStart { epoch: Epoch(last.epoch()), after: last, leader: random });
@@ -81,7 +81,7 @@ pub(crate) fn detach(dir: &Path, random: u64, last: Zxid) -> Result<(), StorageE
     save(dir, &Identity { owner: None, members: None, ..identity })
 }
 
-/// Notes that the ensemble has lost the writes up to `zxid`, until the operator removes the file.
+/// Records that the ensemble has lost the writes up to `zxid`, until the operator removes the file.
 pub fn record_loss(dir: &Path, zxid: Zxid) -> Result<(), StorageError> {
     checked_text::replace(dir, LOST_WRITES, &format!("committed={:x}", zxid.0))
 }

@@ -71,7 +71,7 @@ pub fn is_recorded(snapshot_dir: &Path) -> bool {
     path(snapshot_dir).exists()
 }
 
-/// Notes that the log continues this snapshot. Call it once the snapshot is durable.
+/// Records that the log continues this snapshot. Call it once the snapshot is durable.
 pub fn record(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError> {
     write(snapshot_dir, &taken.to_text())
 }
@@ -80,7 +80,7 @@ pub fn record(snapshot_dir: &Path, taken: SnapshotId) -> Result<(), StorageError
 pub(crate) fn record_loaded(snapshot_dir: &Path, loaded: SnapshotId) -> Result<(), StorageError> {
     match record(snapshot_dir, loaded) {
         Err(error)
-            if error.is_full() && agrees(&snapshot::list_by_name(snapshot_dir)?, &noted(snapshot_dir), loaded) =>
+            if error.is_full() && agrees(&snapshot::list_by_name(snapshot_dir)?, &recorded(snapshot_dir), loaded) =>
         {
             Ok(())
         }
@@ -95,17 +95,17 @@ fn agrees(snapshots: &[SnapshotFile], noted: &[SnapshotId], loaded: SnapshotId) 
     noted.contains(&loaded) || loaded.zxid != last.zxid && snapshots.iter().any(|file| file.zxid == last.zxid)
 }
 
-/// Notes that this snapshot is about to be written. The process may end before [`record`], and the next start finds the
-/// snapshot then.
+/// Records that this snapshot is about to be written. The process may end before [`record`], and the next start finds
+/// the snapshot then.
 pub fn record_pending(snapshot_dir: &Path, next: SnapshotId) -> Result<(), StorageError> {
-    match noted(snapshot_dir).first() {
+    match recorded(snapshot_dir).first() {
         Some(last) => write(snapshot_dir, &(last.to_text() + &next.to_text())),
         None => Ok(()),
     }
 }
 
 /// The snapshots in the mark. A damaged mark has none.
-pub(crate) fn noted(snapshot_dir: &Path) -> Vec<SnapshotId> {
+pub(crate) fn recorded(snapshot_dir: &Path) -> Vec<SnapshotId> {
     let mark = path(snapshot_dir);
     let lines = files::read_text(&mark).ok().flatten().unwrap_or_default();
     let is_intact = match lines.rsplit_once(CHECKSUM) {
@@ -137,7 +137,7 @@ fn write(snapshot_dir: &Path, lines: &str) -> Result<(), StorageError> {
 }
 
 /// Forgets which snapshot the log continues, because both are replaced.
-pub(crate) fn forget_which(snapshot_dir: &Path) -> Result<(), StorageError> {
+pub(crate) fn clear_snapshot_ids(snapshot_dir: &Path) -> Result<(), StorageError> {
     let mark = path(snapshot_dir);
     if !mark.metadata().is_ok_and(|mark| mark.len() > 0) {
         return Ok(());
@@ -151,7 +151,7 @@ pub(crate) fn forget(snapshot_dir: &Path) -> Result<bool, StorageError> {
 }
 
 /// Whether nobody has written, copied or moved this file since the mark was made.
-fn was_there(file: &Path, mark: &Path) -> bool {
+fn is_older_than(file: &Path, mark: &Path) -> bool {
     let Ok(file) = file.metadata() else { return false };
     let Ok(mark) = mark.metadata() else { return false };
     (file.ctime(), file.ctime_nsec()) < (mark.mtime(), mark.mtime_nsec())
@@ -166,7 +166,7 @@ pub(crate) fn check(
     begun: SnapshotId,
 ) -> Result<(), StorageError> {
     let mark = path(&dirs.snapshots);
-    let noted = noted(&dirs.snapshots);
+    let noted = recorded(&dirs.snapshots);
     let Some(last) = noted.first() else { return Ok(()) };
     if agrees(snapshots, &noted, begun) {
         return Ok(());
@@ -175,7 +175,7 @@ pub(crate) fn check(
     let other =
         if begun.zxid == last.zxid { "another file of this name".to_owned() } else { snapshot::file_name(last.zxid) };
     let log = dirs.log.join(SEGMENT);
-    if begun.zxid < last.zxid && was_there(file, &mark) {
+    if begun.zxid < last.zxid && is_older_than(file, &mark) {
         tracing::warn!(
             "{other} is gone, so this server begins with {name}, and applies the later writes in {}*. If you removed {other} to \
              return to the state in {name}, stop the server and remove those files too",
@@ -270,7 +270,7 @@ mod tests {
         let until = Options { until: Some(Zxid(90)), ..Options::default() };
         let data_tree = recover(&DataDirs::same(dir.path()), &until).unwrap().data_tree;
         record_pending(dir.path(), SnapshotId::of(data_tree.tree())).unwrap();
-        assert_eq!(noted(dir.path()), [last, SnapshotId::of(data_tree.tree())]);
+        assert_eq!(recorded(dir.path()), [last, SnapshotId::of(data_tree.tree())]);
         remove(&dir, "snapshot.");
         snapshot::write(dir.path(), &SnapshotSource::of(&data_tree, true), |_| {}).unwrap();
         assert_eq!(start(&dir).unwrap().data_tree.tree().zxid(), Zxid(100));
@@ -295,9 +295,9 @@ mod tests {
         let dir = TempDir::named("taken-renamed");
         for id in [1, 2].map(|zxid| SnapshotId { zxid: Zxid(zxid), digest: 7 }) {
             fs::write(dir.path().join(SNAPSHOT_TAKEN), with_checksum(&id.to_text())).unwrap();
-            assert_eq!(noted(dir.path()), [id]);
+            assert_eq!(recorded(dir.path()), [id]);
             record(dir.path(), id).unwrap();
-            assert_eq!((noted(dir.path()), dir.names()), (vec![id], vec![RECOVERY_BASE.to_owned()]));
+            assert_eq!((recorded(dir.path()), dir.names()), (vec![id], vec![RECOVERY_BASE.to_owned()]));
         }
         fs::write(dir.path().join(SNAPSHOT_TAKEN), "").unwrap();
         assert!(forget(dir.path()).unwrap() && !is_recorded(dir.path()));
@@ -309,7 +309,7 @@ mod tests {
         let mark = dir.path().join(RECOVERY_BASE);
         let begun = start(&dir).unwrap().begun.unwrap().1;
         fs::write(&mark, begun.to_text()).unwrap();
-        assert_eq!(noted(dir.path()), [begun]);
+        assert_eq!(recorded(dir.path()), [begun]);
         fs::write(&mark, SnapshotId { digest: !begun.digest, ..begun }.to_text()).unwrap();
         assert!(start(&dir).err().expect("it names another snapshot").contains("continues another file"));
     }
@@ -329,7 +329,7 @@ mod tests {
         assert!(start(&dir).is_err());
         let trusting = Options { trust_empty: true, ..Options::default() };
         assert_eq!(recover(&DataDirs::same(dir.path()), &trusting).unwrap().data_tree.tree().zxid(), Zxid(100));
-        forget_which(dir.path()).unwrap();
+        clear_snapshot_ids(dir.path()).unwrap();
         assert!(start(&dir).is_ok() && is_recorded(dir.path()) && forget(dir.path()).unwrap());
     }
 }

@@ -114,7 +114,7 @@ impl Summary {
             doubt: doubt.map(str::to_owned),
             awaits_copy: plan.evidence().awaits_copy,
             committed: identity::load_positions(&dirs.snapshots)?.own.zxid.0,
-            epoch: epoch::noted_current(&dirs.snapshots).unwrap_or_default().0,
+            epoch: epoch::recorded_current(&dirs.snapshots).unwrap_or_default().0,
             lineage: identity.lineage.starts().iter().map(|it| (it.epoch.0, it.after.0, it.leader)).collect(),
             fault: fault.map(str::to_owned),
             refusal: if fault.is_none() { why(Flaw::Refused) } else { None },
@@ -150,7 +150,7 @@ impl Summary {
         Ok(summary)
     }
 
-    /// Notes that the server has removed all files of this history that `present` continues.
+    /// Records that the server has removed all files of this history that `present` continues.
     pub fn mark_as_tail_of(&mut self, present: &Summary) {
         self.tail_after = self.marks.first_key_value().map(|(first, _)| first - 1);
         self.fault = Some("only the discarded transactions are kept".to_owned());

@@ -59,7 +59,7 @@ impl Plan {
             }
         }
         let may_begin = !matches!(role, Role::Member { may_begin_empty: false, .. });
-        empty_dir::judge(&dirs, state.last(), may_begin, digests)?;
+        empty_dir::check(&dirs, state.last(), may_begin, digests)?;
         if let Some((_, begun)) = state.begun {
             snapshot_marker::record_loaded(dir, begun)?;
         }

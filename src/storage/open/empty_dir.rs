@@ -39,12 +39,12 @@ pub(crate) fn is_confirmed(dirs: &DataDirs) -> bool {
 ///
 /// `found` is the last recovered transaction. `may_begin` says whether an empty directory is always valid
 /// (`db.autocreate`). `digests` is `digest.enabled`: without that, Apache 3.9 cannot read a snapshot that has one.
-pub(crate) fn judge(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
+pub(crate) fn check(dirs: &DataDirs, found: Zxid, may_begin: bool, digests: bool) -> Result<(), StorageError> {
     let initialize = initialize_files(dirs);
     let has_snapshot = !snapshot::list_by_name(&dirs.snapshots)?.is_empty();
     let is_empty = found == Zxid::ZERO && !has_snapshot;
     if is_empty {
-        tell(&dirs.snapshots)?;
+        log_no_data(&dirs.snapshots)?;
     }
     if is_empty && !initialize.is_empty() {
         tracing::info!("Initialize file found, an empty database will not block voting participation");
@@ -79,7 +79,7 @@ fn initialize_files(dirs: &DataDirs) -> Vec<PathBuf> {
 }
 
 /// Logs that there is no data, and whether there was some before.
-fn tell(snapshot_dir: &Path) -> Result<(), StorageError> {
+fn log_no_data(snapshot_dir: &Path) -> Result<(), StorageError> {
     let dir = snapshot_dir.display();
     if snapshot_marker::forget(snapshot_dir)? || epoch::is_recorded(snapshot_dir) {
         tracing::warn!(
@@ -103,7 +103,7 @@ mod tests {
     /// The names in the data directory after the decision, and whether it is in doubt.
     fn judged(dir: &TempDir, found: i64, may_begin: bool) -> (Vec<String>, bool) {
         let version = dir.path().join("version-2");
-        judge(&DataDirs::same(&version), Zxid(found), may_begin, true).unwrap();
+        check(&DataDirs::same(&version), Zxid(found), may_begin, true).unwrap();
         let is_in_doubt = replace::is_in_doubt(&version);
         let names = |dir: &Path| {
             let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());

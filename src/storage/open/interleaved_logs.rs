@@ -63,7 +63,7 @@ fn replay_apache(dir: &Path, snapshots: Option<&[SnapshotFile]>, replay: &mut Re
         replay.files.push(file.path.clone());
         survey.skip_to(replay.last());
         let read = survey.file(&file, &mut |entry, logged| {
-            if replay.leaves_out(entry.zxid) {
+            if replay.skips(entry.zxid) {
                 return Ok(ControlFlow::Break(()));
             } else if entry.zxid.epoch() > replay.last().epoch().max(1) && replay.continuity == Continuity::Proven {
                 replay.continuity = Continuity::NewEpoch(replay.last());
@@ -86,7 +86,7 @@ fn fill(snapshots: &[SnapshotFile], dir: &Path, replay: &mut Replay<'_>, file: &
         segments::apply_through(dir, replay, through)?;
         let found = replay.last();
         // Reading the file reports any other gap.
-        if first.follows(last) && found < through && !replay.leaves_out(through) {
+        if first.follows(last) && found < through && !replay.skips(through) {
             let why = format!("the snapshot of {through} shows that they existed");
             return Err(apache_log::missing(&file.path, found, through, &why));
         }

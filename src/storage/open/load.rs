@@ -142,7 +142,7 @@ fn load_snapshot(
             scope.spawn(move || segments::prefetch(&dirs.log, newest));
         }
         let mut read = |file: &SnapshotFile| match skips_tree {
-            true => without_tree(file),
+            true => load_without_tree(file),
             false => snapshot::load_watched(file, |bytes| watch(file, bytes)),
         };
         snapshot::load_newest(&mut sources.snapshots, until, &mut read, &mut errors.skipped)
@@ -220,7 +220,7 @@ fn replay_logs(
             recent.mark_incomplete(last);
         }
         if last > zxid && !trust_empty && errors.failure.is_none() {
-            errors.failure = Some(unreached(path, last, zxid));
+            errors.failure = Some(log_too_short(path, last, zxid));
         }
     }
     data_tree.forget_digests();
@@ -271,13 +271,13 @@ fn classify(dirs: &DataDirs, state: Recovery, errors: Errors) -> Result<Attempt,
     let Errors { refusal, failure, skipped } = errors;
     match (refusal, failure) {
         (Some(error), _) | (_, Some(error)) if error.is_denial() => Err(error),
-        (None, None) => tell(dirs, &state).map(|()| Attempt { state, refusal: None, failure: None, skipped }),
+        (None, None) => log_recovery(dirs, &state).map(|()| Attempt { state, refusal: None, failure: None, skipped }),
         (refusal, failure) => Ok(Attempt { state, refusal, failure, skipped }),
     }
 }
 
 /// Checks a snapshot, and returns an empty tree with its zxid.
-fn without_tree(file: &SnapshotFile) -> Result<Loaded, StorageError> {
+fn load_without_tree(file: &SnapshotFile) -> Result<Loaded, StorageError> {
     let digest = check_snapshot(file)?;
     let data_tree = DataTree::new().begin_at(file.zxid);
     Ok(Loaded { data_tree, file: file.clone(), last_recorded: None, digest, has_digest: false, unknown_acls: 0 })
@@ -291,7 +291,7 @@ pub(crate) fn check_against_log(replay: &mut Replay<'_>, logs: &[LogFile]) {
 }
 
 /// Logs what was loaded.
-fn tell(dirs: &DataDirs, state: &Recovery) -> Result<(), StorageError> {
+fn log_recovery(dirs: &DataDirs, state: &Recovery) -> Result<(), StorageError> {
     let Recovery { log, snapshot: from, took, .. } = state;
     let zxid = state.last();
     if let Some((path, byte, zxid)) = &log.torn {
@@ -361,12 +361,12 @@ pub(crate) fn load_as_recorded(loaded: Loaded, trust: bool) -> Result<Loaded, St
             );
             snapshot::load(&named)
         }
-        Err(error) if error.is_corruption() => Err(unreached(named.path, last, named.zxid)),
+        Err(error) if error.is_corruption() => Err(log_too_short(named.path, last, named.zxid)),
         Err(error) => Err(error),
     }
 }
 
-fn unreached(path: PathBuf, last: Zxid, end: Zxid) -> StorageError {
+fn log_too_short(path: PathBuf, last: Zxid, end: Zxid) -> StorageError {
     StorageError::Corrupt {
         path,
         offset: 0,

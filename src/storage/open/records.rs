@@ -22,7 +22,7 @@ pub(super) struct Records(Evidence);
 impl Records {
     pub(super) fn read(dirs: &DataDirs) -> Result<Records, StorageError> {
         let dir = &dirs.snapshots;
-        if archive::is_kept(dir) {
+        if archive::is_archive(dir) {
             // It has copies of only some of these files.
             return Ok(Records(Evidence::default()));
         }
@@ -30,7 +30,7 @@ impl Records {
         // Without its promise, a member could follow an older epoch.
         let promise = Some(dir.join(ACCEPTED_EPOCH)).filter(|file| identity.owner.is_some() && !file.exists());
         // A start reports a corrupt epoch when it loads both.
-        let epoch = epoch::noted_current(dir).unwrap_or_default();
+        let epoch = epoch::recorded_current(dir).unwrap_or_default();
         let (missing, unknown) = open_segments::compare(dirs)?;
         Ok(Records(Evidence {
             identity,
@@ -59,7 +59,7 @@ impl Records {
         if !from.has_log(Side::Native) && !from.is_replacement() && evidence.identity.owner.is_some() {
             evidence.missing_file.get_or_insert_with(|| "ringkeeper's log".to_owned());
         }
-        let noted = if from.has_marker() { snapshot_marker::noted(&dirs.snapshots) } else { Vec::new() };
+        let noted = if from.has_marker() { snapshot_marker::recorded(&dirs.snapshots) } else { Vec::new() };
         if let Some((path, begun)) = &state.begun
             && let Some(last) = noted.first()
         {

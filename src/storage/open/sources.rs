@@ -86,26 +86,26 @@ impl Sources {
         match &self.repair {
             Some(Repair::Replacement) => replace::finish(dirs)?,
             Some(Repair::Fork(fork @ Fork { first, apache, native, newer })) => {
-                let kept = fork::resolve(fork, dirs)?;
+                let archive = fork::resolve(fork, dirs)?;
                 tracing::warn!(
                     "There are two histories in {dir}, which differ from {first} on: Apache's log goes on to {apache}, \
                      ringkeeper's to {native}. This server uses the newer one, {newer}, and keeps the files of the other \
-                     in {kept}"
+                     in {archive}"
                 );
             }
             Some(Repair::DroppedTail(tail @ DroppedTail { first, last, .. })) => {
-                let kept = dropped_tail::keep(tail, dirs)?;
+                let archive = dropped_tail::keep(tail, dirs)?;
                 tracing::warn!(
                     "There may be two histories in {dir}, which differ from {first} on: Apache's server has started \
                      without prepare-apache, and its files lack ringkeeper's transactions up to {last}. This server uses \
-                     Apache's data, and keeps those transactions in {kept}"
+                     Apache's data, and keeps those transactions in {archive}"
                 );
             }
             None => {}
         }
         snapshot::remove_temps(&dirs.snapshots)?;
         for file in &self.snapshots {
-            snapshot::give_own_name(file)?;
+            snapshot::rename_to_own_zxid(file)?;
         }
         Ok(())
     }

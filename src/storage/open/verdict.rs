@@ -85,7 +85,7 @@ impl Verdict {
         }
         verdict.add_evidence(evidence);
         // A standalone server reads no epochs.
-        if evidence.has_joined || epoch::noted_current(&dirs.snapshots).is_err() {
+        if evidence.has_joined || epoch::recorded_current(&dirs.snapshots).is_err() {
             verdict.add(Flaw::Blocked, epoch::load(&dirs.snapshots, last).err().map(|error| error.to_string()));
         }
         if failure.is_none() && !sources.is_replacement() {
@@ -162,7 +162,7 @@ fn end_of_log(
         (None, Some(spare)) if released::is_recorded(&dirs.log, spare.sequence.saturating_sub(1), state.last()) => None,
         (None, Some(spare)) if spare.sequence > 1 => {
             // A restore and a leader's snapshot remove the used segments too.
-            let replaced = archive::list(dirs)?.pop().and_then(|kept| kept.note).map(|note| note.last_segment);
+            let replaced = archive::list(dirs)?.pop().and_then(|archive| archive.note).map(|note| note.last_segment);
             let why = format!("{} is missing, {unknown}", segments::path(&dirs.log, spare.sequence - 1).display());
             match replaced {
                 Some(Some(last)) if last + 1 == spare.sequence => None,

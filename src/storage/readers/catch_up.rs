@@ -252,9 +252,9 @@ mod tests {
         let whole = fs::read(&path).unwrap();
         let mut broken = 0;
         for at in (0..whole.len()).step_by(61).filter(|at| whole[*at] != 0) {
-            let mut hurt = whole.clone();
-            hurt[at] ^= 4;
-            fs::write(&path, &hurt).unwrap();
+            let mut corrupted = whole.clone();
+            corrupted[at] ^= 4;
+            fs::write(&path, &corrupted).unwrap();
             match sent(&dir, 1, 300) {
                 Ok((zxids, _)) => assert!(zxids.into_iter().eq(2..=300), "byte {at}"),
                 Err(error) => {

@@ -38,7 +38,7 @@ pub enum FileKind {
 
 impl FileKind {
     /// The description for messages.
-    pub fn words(&self) -> String {
+    pub fn describe(&self) -> String {
         match self {
             FileKind::NativeLog => "a segment of ringkeeper's log".to_owned(),
             FileKind::ApacheLog => "a transaction log of Apache ZooKeeper".to_owned(),
@@ -143,7 +143,7 @@ pub(crate) fn apache_logs_after(dir: &Path, after: Zxid) -> Result<Vec<LogFile>,
 /// Errors: `Unsupported` for another file, or for a directory without logs.
 pub fn find_logs(path: &Path) -> Result<Vec<LogFile>, StorageError> {
     if !path.is_dir() {
-        return Ok(vec![look_at(path)?.0]);
+        return Ok(vec![inspect_file(path)?.0]);
     }
     let dir = crate::directory::version_dir(path);
     let what = "there is no transaction log in it: neither ringlog.* nor log.*";
@@ -163,7 +163,8 @@ pub(crate) fn list_logs(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
     for (sequence, path) in segments::list(dir)? {
         let Some(kind) = if_there(kind_of(&path))? else { continue };
         // An unreadable file is sorted by its number. Reading it reports the error.
-        let (file, begin) = look_at(&path).unwrap_or((LogFile { path, kind, after, sequence: Some(sequence) }, before));
+        let (file, begin) =
+            inspect_file(&path).unwrap_or((LogFile { path, kind, after, sequence: Some(sequence) }, before));
         after = after.max(file.after);
         before = before.max(begin);
         found.push((before, LogFile { after, ..file }));
@@ -174,7 +175,7 @@ pub(crate) fn list_logs(dir: &Path) -> Result<Vec<LogFile>, StorageError> {
 
 /// Returns also the zxid before the first transaction. It is later than `after` if Apache's server has logged others
 /// before this segment.
-fn look_at(path: &Path) -> Result<(LogFile, Zxid), StorageError> {
+fn inspect_file(path: &Path) -> Result<(LogFile, Zxid), StorageError> {
     let kind = kind_of(path)?;
     match kind {
         FileKind::NativeLog => {
@@ -210,11 +211,13 @@ pub(super) fn wrong_kind(path: &Path, kind: &FileKind, wanted: &str, otherwise: 
             let remedy = format!("Unpack it, and name the result: `gunzip <{file} >{unpacked}`");
             return StorageError::unsupported(path, "this log is compressed", &remedy);
         }
-        FileKind::NativeLog | FileKind::ApacheLog => (kind.words(), format!("`ringkeeper-log dump {file}` reads it")),
-        FileKind::Snapshot | FileKind::Gzip | FileKind::Snappy => {
-            (kind.words(), format!("`ringkeeper-snapshot dump {file}` reads it"))
+        FileKind::NativeLog | FileKind::ApacheLog => {
+            (kind.describe(), format!("`ringkeeper-log dump {file}` reads it"))
         }
-        FileKind::Empty | FileKind::Unknown(_) => (kind.words(), otherwise.to_owned()),
+        FileKind::Snapshot | FileKind::Gzip | FileKind::Snappy => {
+            (kind.describe(), format!("`ringkeeper-snapshot dump {file}` reads it"))
+        }
+        FileKind::Empty | FileKind::Unknown(_) => (kind.describe(), otherwise.to_owned()),
     };
     StorageError::Unsupported { path: path.to_owned(), what: format!("this file is {what}, not {wanted}"), remedy }
 }

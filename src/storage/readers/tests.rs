@@ -54,7 +54,7 @@ fn apache() -> (Vec<u8>, Vec<u64>) {
 }
 
 /// The result of checking a file with these bytes. The check must neither hang nor panic.
-fn look(dir: &TempDir, bytes: &[u8]) -> Option<(FileSurvey, Survey)> {
+fn survey_bytes(dir: &TempDir, bytes: &[u8]) -> Option<(FileSurvey, Survey)> {
     let path = dir.path().join("file");
     fs::write(&path, bytes).unwrap();
     let file = find_logs(&path).ok()?.remove(0);
@@ -74,7 +74,7 @@ fn a_log_cut_anywhere_has_the_records_before_the_cut_and_no_corruption() {
             for padding in [0, 10_000] {
                 let mut cut = bytes[..len].to_vec();
                 cut.resize(len + padding, 0);
-                let Some((found, end)) = look(&dir, &cut) else {
+                let Some((found, end)) = survey_bytes(&dir, &cut) else {
                     assert!(len < 4096, "cut at {len}: no log");
                     continue;
                 };
@@ -106,11 +106,11 @@ fn a_flipped_byte_and_the_records_after_it_are_found() {
     let dir = TempDir::named("inspect-flip");
     for (bytes, ends) in [segment(&dir), apache()] {
         let first = bytes.len() - (ends[ends.len() - 1] - ends[0]) as usize;
-        let whole = look(&dir, &bytes).unwrap().0.transactions;
+        let whole = survey_bytes(&dir, &bytes).unwrap().0.transactions;
         for at in first..bytes.len() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 0x10;
-            let (found, end) = look(&dir, &flipped).unwrap();
+            let (found, end) = survey_bytes(&dir, &flipped).unwrap();
             let hit = ends.iter().filter(|end| **end <= at as u64).count();
             if found.transactions == whole {
                 continue; // Padding.
@@ -135,7 +135,7 @@ fn a_corrupt_first_record_of_apaches_log_is_found() {
     let dir = TempDir::named("inspect-first");
     let (mut bytes, ends) = apache();
     bytes[ends[0] as usize - 2] ^= 0x10;
-    let (found, end) = look(&dir, &bytes).unwrap();
+    let (found, end) = survey_bytes(&dir, &bytes).unwrap();
     assert!(end.is_corrupt && found.beyond.is_some_and(|beyond| beyond.position == ends[0]), "{:?}", end.findings);
 }
 
@@ -153,7 +153,7 @@ fn noise_and_holes_are_read_to_the_end() {
         for keep in [8, 16, 4096.min(bytes.len()), bytes.len()] {
             let mut noisy = bytes[..keep].to_vec();
             noisy.extend((0..300_000).map(|_| noise()));
-            look(&dir, &noisy);
+            survey_bytes(&dir, &noisy);
         }
         // A hole of 10 GiB, with a record at the end.
         let path = dir.path().join("file");

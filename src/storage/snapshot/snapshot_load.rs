@@ -82,7 +82,7 @@ pub fn load(mut from: impl Read, zxid: Zxid, mut progress: impl FnMut(u64)) -> R
                 next[..rest].copy_from_slice(&buffer[consumed..filled]);
                 filled = rest;
                 let bytes = std::mem::replace(&mut buffer, next);
-                pool.hand_out(Batch { bytes, start, end, offset: taken.offset }, &mut decoder)?;
+                pool.dispatch(Batch { bytes, start, end, offset: taken.offset }, &mut decoder)?;
             } else {
                 buffer.copy_within(consumed..filled, 0);
                 filled -= consumed;
@@ -175,7 +175,7 @@ impl WorkerPool {
     }
 
     /// Gives a batch to a helper, or processes it here if the helper is busy. Then collects finished batches.
-    fn hand_out(&mut self, batch: Batch, decoder: &mut Decoder) -> Result<(), FormatError> {
+    fn dispatch(&mut self, batch: Batch, decoder: &mut Decoder) -> Result<(), FormatError> {
         while self.out.len() >= (self.helpers.len() + 1) * BATCHES_AHEAD && self.collect(decoder, true)? {}
         match self.helpers[self.next].0.try_send(batch) {
             Ok(()) => self.out.push_back(PendingBatch::With(self.next)),

@@ -85,7 +85,7 @@ impl Timeline {
                 if (from..=through).contains(&zxid) && walk.ranges.last().is_none_or(is_new) {
                     match part.load(file, &mut |_, _| {}) {
                         Ok(base) => walk.follow(part, base)?,
-                        Err(error) => walk.note(error)?,
+                        Err(error) => walk.end_with_error(error)?,
                     }
                 }
             }
@@ -142,7 +142,7 @@ impl Walk<'_> {
                         self.visit(Step::Txn(zxid, &payload))?;
                     }
                     self.visit(Step::Txn(zxid, payload))?;
-                    self.reach(part, replay);
+                    self.extend_range(part, replay);
                     return Ok(());
                 }
             };
@@ -156,9 +156,9 @@ impl Walk<'_> {
         if !unconfirmed.is_empty()
             && let Some(why) = verdict.get(Flaw::Forked)
         {
-            return self.note(NoState(why.to_owned()));
+            return self.end_with_error(NoState(why.to_owned()));
         }
-        end.error.map_or(Ok(()), |error| self.note(error))
+        end.error.map_or(Ok(()), |error| self.end_with_error(error))
     }
 
     fn begin(&mut self, part: &Part, replay: &Replay<'_>) -> Result<(), StorageError> {
@@ -173,12 +173,12 @@ impl Walk<'_> {
             range.gap.get_or_insert(format!("The transactions between {} and {first} are missing", range.last));
         }
         self.ranges.push(Range { first, ..Range::default() });
-        self.reach(part, replay);
+        self.extend_range(part, replay);
         self.visit(Step::State(&replay.data_tree))
     }
 
     /// Extends the last range to the state of the replay.
-    fn reach(&mut self, part: &Part, replay: &Replay<'_>) {
+    fn extend_range(&mut self, part: &Part, replay: &Replay<'_>) {
         let range = self.ranges.last_mut().expect("one has begun");
         range.last = replay.last();
         range.digest = replay.data_tree.tree().digest();
@@ -193,7 +193,7 @@ impl Walk<'_> {
     }
 
     /// Takes an error of the files as the reason why the last range ends.
-    fn note(&mut self, error: StorageError) -> Result<(), StorageError> {
+    fn end_with_error(&mut self, error: StorageError) -> Result<(), StorageError> {
         if self.has_failed || error.is_denial() {
             return Err(error);
         }

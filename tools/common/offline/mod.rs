@@ -36,8 +36,8 @@ pub fn finish(name: &str, result: Result<Verdict, Box<dyn Error>>) -> ExitCode {
     }
 }
 
-/// A path as a word of a command that a message advises.
-pub fn word(path: &Path) -> String {
+/// Quotes a path for a shell command that a message suggests.
+pub fn shell_quoted(path: &Path) -> String {
     shell_word(&path.to_string_lossy()).into_owned()
 }
 

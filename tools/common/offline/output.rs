@@ -76,7 +76,7 @@ impl Out {
 pub const DATA_BYTES: usize = 64;
 
 /// The first `bytes_max` bytes, or all with `None`.
-pub fn first(data: &[u8], bytes_max: Option<usize>) -> &[u8] {
+pub fn truncated(data: &[u8], bytes_max: Option<usize>) -> &[u8] {
     &data[..data.len().min(bytes_max.unwrap_or(usize::MAX))]
 }
 
@@ -86,7 +86,7 @@ pub fn acl_line(acl: &AclList) -> String {
 }
 
 /// A path on one line, whatever it contains.
-pub fn shown(path: &str) -> String {
+pub fn printable_path(path: &str) -> String {
     match path.contains(|c: char| is_control(c) || c == ' ' || c == '"') {
         true => quoted(path.as_bytes(), usize::MAX),
         false => path.to_owned(),

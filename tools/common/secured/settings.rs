@@ -39,7 +39,7 @@ pub struct Access {
 
 impl Access {
     /// For the description of a measurement. `None` for a plain connection.
-    pub fn in_words(&self) -> Option<&'static str> {
+    pub fn describe(&self) -> Option<&'static str> {
         match (&self.tls, &self.login) {
             (None, None) => None,
             (Some(_), None) => Some("by TLS"),

@@ -67,8 +67,9 @@ fn complete_range(timeline: &Timeline, snapshot: Option<&Path>) -> Result<Range,
         return Err("the source has no log. Name the dataDir, and a dataLogDir with --log".into());
     }
     let from = snapshot.map(|name| zxid_of_snapshot(timeline, name)).transpose()?;
-    let goes_on = &mut |_| if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
-    let mut ranges = timeline.ranges(from.unwrap_or_default(), goes_on)?;
+    let should_continue =
+        &mut |_| if interrupt::is_requested() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+    let mut ranges = timeline.ranges(from.unwrap_or_default(), should_continue)?;
     let range = ranges.pop();
     let verdict = timeline.verdict()?;
     if let Some(why) = range.as_ref().and_then(|range| range.gap.as_deref()).or(verdict.at_least(Flaw::Incomplete)) {

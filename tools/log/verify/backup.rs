@@ -51,7 +51,7 @@ pub fn check(
     for (file, found) in logs {
         check_end(file, found, survey)?;
     }
-    let mut record = note_corruption(&dir.join(COVERAGE), Coverage::load(dir), survey)?.flatten().unwrap_or_default();
+    let mut record = report_corruption(&dir.join(COVERAGE), Coverage::load(dir), survey)?.flatten().unwrap_or_default();
     record.forget_pruned(dir)?;
     let snapshots = snapshot::list_by_name(dir)?;
     let Some(oldest) = snapshots.last() else {
@@ -62,7 +62,7 @@ pub fn check(
     let mut ranges = timeline.all_ranges()?;
     let mut refused = Vec::new();
     for file in &snapshots {
-        let is_intact = note_corruption(&file.path, check_snapshot(file), survey)?.is_some();
+        let is_intact = report_corruption(&file.path, check_snapshot(file), survey)?.is_some();
         if is_intact && !contains(&ranges, file.zxid) {
             let is_refused = timeline.state(PointInTime::After(file.zxid), &mut |_, _| {}).is_err();
             let mut range = Range { first: file.zxid, last: file.zxid, ..Range::default() };
@@ -137,7 +137,7 @@ fn check_end(file: &LogFile, found: &FileSurvey, survey: &mut Survey) -> Result<
 }
 
 /// Turns the corruption of a file into a finding, and `None`. Other errors stay.
-fn note_corruption<T>(
+fn report_corruption<T>(
     path: &Path,
     result: Result<T, StorageError>,
     survey: &mut Survey,

@@ -106,31 +106,32 @@ impl EarlierBackup {
         let Ok(Past { data_tree, verdict }) = server.state_until(end, &mut progress::of_snapshot()) else {
             return last_state(&self.timeline, &self.dir);
         };
-        let theirs = Fingerprint::of(&data_tree);
+        let fingerprint = Fingerprint::of(&data_tree);
         let is_proven = verdict.at_least(Flaw::Unproven).is_none();
-        self.is_same_ensemble = theirs.has_same_data(&self.last);
-        if is_proven && self.is_same_ensemble && theirs.zxid == end {
+        self.is_same_ensemble = fingerprint.has_same_data(&self.last);
+        if is_proven && self.is_same_ensemble && fingerprint.zxid == end {
             return Ok(data_tree);
         }
         drop(data_tree);
         // Apache rewrites a restored snapshot without its digest. The backup that it came from still proves it.
-        let is_in_backup = || proven_state(&self.timeline, theirs.zxid).is_some_and(|own| own.has_same_data(&theirs));
-        if !is_proven && (theirs.zxid == end || !is_in_backup()) {
+        let is_in_backup =
+            || proven_state(&self.timeline, fingerprint.zxid).is_some_and(|own| own.has_same_data(&fingerprint));
+        if !is_proven && (fingerprint.zxid == end || !is_in_backup()) {
             return last_state(&self.timeline, &self.dir);
         }
         let conflict =
             |at| format!("{} has another state at {at} than the server. {NEW_DIRECTORY}", self.dir.display());
-        if theirs.zxid < end && end.counter() > 0 {
-            return match reused_zxid(&theirs, server, &self.timeline) {
+        if fingerprint.zxid < end && end.counter() > 0 {
+            return match reused_zxid(&fingerprint, server, &self.timeline) {
                 Some(zxid) => Err(conflict(zxid).into()),
-                None => Ok(server.state_until(theirs.zxid, &mut progress::of_snapshot())?.data_tree),
+                None => Ok(server.state_until(fingerprint.zxid, &mut progress::of_snapshot())?.data_tree),
             };
         }
         if self.is_same_ensemble { last_state(&self.timeline, &self.dir) } else { Err(conflict(end).into()) }
     }
 
-    /// Notes a state that the server has had after a gap.
-    pub fn meet(&mut self, state: &DataTree) {
+    /// Looks for a common top-level znode in a state that the server has had after a gap.
+    pub fn compare_after_gap(&mut self, state: &DataTree) {
         self.is_same_ensemble |= !self.top_level.is_disjoint(&creations(state));
     }
 

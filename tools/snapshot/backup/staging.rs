@@ -206,7 +206,7 @@ fn origin_of<'a>(
 ) -> Option<&'a Timeline> {
     let Some(earlier) = earlier else { return Some(&server.timeline) };
     if earlier.end() != state.tree().zxid() {
-        earlier.meet(state);
+        earlier.compare_after_gap(state);
         Some(&server.timeline)
     } else if earlier.is_output {
         None

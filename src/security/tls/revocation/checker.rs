@@ -41,15 +41,15 @@ pub fn start(mut questions: mpsc::Receiver<CheckRequest>, settings: Settings) ->
         .thread_name(THREAD)
         .build()?;
     let work = move || {
-        let asker = Rc::new(RevocationChecker { settings, lists: RefCell::default(), answers: RefCell::default() });
+        let checker = Rc::new(RevocationChecker { settings, lists: RefCell::default(), answers: RefCell::default() });
         let places = Arc::new(Semaphore::new(CONCURRENT_CHECKS_MAX));
         LocalSet::new().block_on(&runtime, async {
-            while let Some(CheckRequest { shown, lists, answer }) = questions.recv().await {
+            while let Some(CheckRequest { presented, lists, answer }) = questions.recv().await {
                 let place = Arc::clone(&places).acquire_owned().await;
-                let asker = Rc::clone(&asker);
+                let checker = Rc::clone(&checker);
                 tokio::task::spawn_local(async move {
                     // The connection may have been closed meanwhile. The cached answers stay useful.
-                    let _ = answer.send(asker.judge(&shown, &lists).await);
+                    let _ = answer.send(checker.check_chain(&presented, &lists).await);
                     drop(place);
                 });
             }
@@ -76,7 +76,7 @@ struct CachedCrl {
     /// See [`Fetched::conditions`]. Empty without a list.
     conditions: HeaderMap,
     /// Time and result of the last download.
-    asked: Option<(Instant, Result<(), String>)>,
+    last_download: Option<(Instant, Result<(), String>)>,
 }
 
 impl CachedCrl {
@@ -84,7 +84,7 @@ impl CachedCrl {
     async fn download(&mut self, address: &str, now: i64) -> Result<(), String> {
         // A web server may call a new file unchanged, if its modification time is fixed or has gone back. An expired
         // list would then refuse all certificates until a restart.
-        if self.list.as_ref().is_some_and(|lists| lists.iter().any(|list| list.ended(now).is_some())) {
+        if self.list.as_ref().is_some_and(|lists| lists.iter().any(|list| list.expired_at(now).is_some())) {
             self.conditions.clear();
         }
         let Some(Fetched { body, conditions }) = fetch(address, None, &self.conditions).await? else { return Ok(()) };
@@ -98,8 +98,8 @@ impl CachedCrl {
 }
 
 impl RevocationChecker {
-    async fn judge(&self, shown: &PresentedChain, lists: &[Crl]) -> Result<(), String> {
-        let PresentedChain { trust, certificates, stapled } = shown;
+    async fn check_chain(&self, presented: &PresentedChain, lists: &[Crl]) -> Result<(), String> {
+        let PresentedChain { trust, certificates, stapled } = presented;
         let Some((certificate, others)) = certificates.split_first() else { return Ok(()) };
         let path = trust.path(certificate, others, UnixTime::now()).map_err(|error| explain(&error))?;
         // The answer is about the certificate itself, the first one of the path.
@@ -134,7 +134,7 @@ impl RevocationChecker {
         stapled: Option<&[u8]>,
     ) -> Result<bool, String> {
         let now = UnixTime::now().as_secs() as i64;
-        let has = |list: &Crl| list.has(certificate, issuer.public_key().raw, now, trust.algorithms());
+        let has = |list: &Crl| list.contains(certificate, issuer.public_key().raw, now, trust.algorithms());
         // A revocation in any list of a download counts.
         let any_has = |lists: &[Crl]| {
             lists.iter().map(has).max_by_key(|verdict| verdict.clone().ok()).expect("a file has at least one list")
@@ -151,16 +151,16 @@ impl RevocationChecker {
         if self.settings.uses_ocsp {
             let answer = match stapled {
                 Some(answer) => read_stapled(answer, certificate, issuer, trust, now),
-                None => self.ask(certificate, issuer, trust, now).await,
+                None => self.query_responder(certificate, issuer, trust, now).await,
             };
             match answer {
                 Ok(answer) if answer.is_revoked => return Ok(true),
                 // A list that is already here may be newer. A download would delay each connection.
                 Ok(_) => {
                     let has_newer = |address: &String| {
-                        self.kept_list(address).is_some_and(|list| matches!(any_has(&list), Ok(true)))
+                        self.cached_list(address).is_some_and(|list| matches!(any_has(&list), Ok(true)))
                     };
-                    return Ok(list::points(certificate).iter().any(has_newer));
+                    return Ok(list::distribution_points(certificate).iter().any(has_newer));
                 }
                 Err(why) => reasons.push(why),
             }
@@ -174,7 +174,7 @@ impl RevocationChecker {
             }
             return Err(reasons.join("; "));
         }
-        let mut addresses = list::points(certificate);
+        let mut addresses = list::distribution_points(certificate);
         if addresses.is_empty() {
             reasons.push("it names no address of a revocation list for all reasons".to_owned());
         } else if !may_sign_crls {
@@ -190,8 +190,8 @@ impl RevocationChecker {
         if is_good { Ok(false) } else { Err(reasons.join("; ")) }
     }
 
-    /// Asks the certificate's responder. Like Java, asks only the first one.
-    async fn ask(
+    /// Queries the certificate's responder. Like Java, uses only the first one.
+    async fn query_responder(
         &self,
         certificate: &X509Certificate<'_>,
         issuer: &X509Certificate<'_>,
@@ -210,18 +210,18 @@ impl RevocationChecker {
         }
         let answer = fetch(&responder, Some(&id.request()), &HeaderMap::new()).await;
         let answer = answer.map(|answer| answer.expect("the request has no condition").body);
-        let said = answer.and_then(|answer| id.read(&answer, issuer, now, trust.algorithms()));
-        let said = said.map_err(|why| format!("{responder}: {why}"));
+        let status = answer.and_then(|answer| id.read(&answer, issuer, now, trust.algorithms()));
+        let status = status.map_err(|why| format!("{responder}: {why}"));
         let mut answers = self.answers.borrow_mut();
         if answers.len() >= OCSP_RESPONSES_MAX {
             answers.clear();
         }
-        answers.insert(id, (Instant::now(), said.clone()));
-        said
+        answers.insert(id, (Instant::now(), status.clone()));
+        status
     }
 
     /// The newest list that was downloaded from this address.
-    fn kept_list(&self, address: &str) -> Option<Rc<[Crl]>> {
+    fn cached_list(&self, address: &str) -> Option<Rc<[Crl]>> {
         let named = self.lists.borrow().get(address).cloned()?;
         let named = named.try_lock().ok()?;
         named.list.clone()
@@ -236,11 +236,11 @@ impl RevocationChecker {
             Rc::clone(lists.entry(address.to_owned()).or_default())
         };
         let mut named = named.lock().await;
-        if named.asked.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL) {
+        if named.last_download.as_ref().is_none_or(|(at, _)| at.elapsed() >= CACHE_TTL) {
             let result = named.download(address, now).await;
-            named.asked = Some((Instant::now(), result));
+            named.last_download = Some((Instant::now(), result));
         }
-        match (&named.list, &named.asked) {
+        match (&named.list, &named.last_download) {
             (Some(list), _) => Ok(Rc::clone(list)),
             (None, Some((_, Err(why)))) => Err(why.clone()),
             (None, _) => Err("there is no revocation list".to_owned()),
@@ -257,8 +257,8 @@ fn read_stapled(
     now: i64,
 ) -> Result<OcspResponse, String> {
     let id = CertificateId::new(certificate, issuer.public_key().raw).ok_or("the key of its CA is malformed")?;
-    let said = id.read(answer, issuer, now, trust.algorithms());
-    said.map_err(|why| format!("the stapled OCSP answer cannot be used: {why}"))
+    let status = id.read(answer, issuer, now, trust.algorithms());
+    status.map_err(|why| format!("the stapled OCSP answer cannot be used: {why}"))
 }
 
 #[cfg(test)]

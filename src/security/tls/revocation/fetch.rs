@@ -53,7 +53,7 @@ pub async fn fetch(address: &str, request: Option<&[u8]>, conditions: &HeaderMap
 async fn follow(address: &str, request: Option<&[u8]>, conditions: &HeaderMap) -> Result<Option<Fetched>, String> {
     let mut address = address.to_owned();
     for _ in 0..=REDIRECTS_MAX {
-        match ask(&address, request, conditions).await? {
+        match fetch_once(&address, request, conditions).await? {
             Download::Done(fetched) => return Ok(fetched),
             Download::Elsewhere(next) => address = next,
         }
@@ -66,7 +66,7 @@ enum Download {
     Elsewhere(String),
 }
 
-async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Result<Download, String> {
+async fn fetch_once(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Result<Download, String> {
     let uri: Uri = address.parse().map_err(|_| "it is not a valid address".to_owned())?;
     let authority = match uri.authority() {
         Some(authority) if uri.scheme_str() == Some("http") => authority,
@@ -102,11 +102,11 @@ async fn ask(address: &str, body: Option<&[u8]>, conditions: &HeaderMap) -> Resu
         Ok(Download::Done(Some(Fetched { body: body.to_bytes().to_vec(), conditions })))
     };
     // The connection must be driven while the answer is awaited, and ends with it.
-    let going_on = async {
+    let drive_connection = async {
         drop(connection.await);
         future::pending().await
     };
-    future::or(answer, going_on).await
+    future::or(answer, drive_connection).await
 }
 
 /// See [`Fetched::conditions`]. A file of this very second may change again with the same time, and many servers make

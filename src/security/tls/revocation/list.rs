@@ -103,13 +103,13 @@ impl Crl {
     }
 
     /// Its expiry, if that has passed.
-    pub fn ended(&self, now: i64) -> Option<ASN1Time> {
+    pub fn expired_at(&self, now: i64) -> Option<ASN1Time> {
         (self.end.timestamp() + CLOCK_SKEW_SECS < now).then_some(self.end)
     }
 
     /// Whether the list contains the certificate, which the owner of `issuer_key` has signed. Errors with the reason
     /// why the list does not cover it.
-    pub fn has(
+    pub fn contains(
         &self,
         certificate: &X509Certificate<'_>,
         issuer_key: &[u8],
@@ -128,7 +128,7 @@ impl Crl {
             }
             let _ = self.signer.set(issuer_key.to_vec());
         }
-        if let Some(end) = self.ended(now) {
+        if let Some(end) = self.expired_at(now) {
             return Err(format!("the list expired at {end}"));
         }
         if now + CLOCK_SKEW_SECS < self.begin.timestamp() {
@@ -136,7 +136,8 @@ impl Crl {
         }
         let Scope { points, users_alone, authorities_alone } = &self.scope;
         let is_other_kind = if certificate.is_ca() { *users_alone } else { *authorities_alone };
-        let is_elsewhere = !points.is_empty() && !self::points(certificate).iter().any(|point| points.contains(point));
+        let is_elsewhere =
+            !points.is_empty() && !self::distribution_points(certificate).iter().any(|point| points.contains(point));
         if is_other_kind || is_elsewhere {
             return Err("the list is for other certificates of the CA".to_owned());
         }
@@ -171,7 +172,7 @@ fn serial_of(entry: &RevokedCertificate<'_>) -> Result<Box<[u8]>, String> {
 }
 
 /// The addresses of revocation lists in a certificate, without indirect lists and those for only some reasons.
-pub fn points(certificate: &X509Certificate<'_>) -> Vec<String> {
+pub fn distribution_points(certificate: &X509Certificate<'_>) -> Vec<String> {
     let extensions = certificate.extensions().iter();
     let points = extensions.filter_map(|extension| match extension.parsed_extension() {
         ParsedExtension::CRLDistributionPoints(points) => Some(&points.points),

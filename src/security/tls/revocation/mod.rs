@@ -48,7 +48,7 @@ pub struct Settings {
 }
 
 struct CheckRequest {
-    shown: PresentedChain,
+    presented: PresentedChain,
     lists: Arc<Vec<Crl>>,
     answer: oneshot::Sender<Result<(), String>>,
 }
@@ -95,7 +95,7 @@ impl Revocation {
     pub fn warnings(&self) -> Vec<String> {
         let now = UnixTime::now().as_secs() as i64;
         let lists = self.lists();
-        let ended = lists.iter().filter_map(|list| Some((list.issuer(), list.ended(now)?)));
+        let ended = lists.iter().filter_map(|list| Some((list.issuer(), list.expired_at(now)?)));
         ended
             .map(|(issuer, end)| {
                 format!(
@@ -116,7 +116,7 @@ impl Revocation {
             addresses.extend(ocsp::responders(&parsed).into_iter().next());
         }
         if uses_crl || uses_ocsp {
-            addresses.extend(list::points(&parsed));
+            addresses.extend(list::distribution_points(&parsed));
         }
         let has_list = self.lists().iter().any(|list| list.is_of_issuer(&parsed));
         if has_list || addresses.iter().any(|address| fetch::is_supported(address)) { Vec::new() } else { addresses }
@@ -128,17 +128,17 @@ impl Revocation {
 
     /// Waits for a revocation check of the certificates. Errors with the reason if one is revoked or its status is
     /// unknown.
-    pub async fn check(&self, shown: PresentedChain) -> Result<(), String> {
+    pub async fn check(&self, presented: PresentedChain) -> Result<(), String> {
         let (answer, answered) = oneshot::channel();
-        let question = CheckRequest { shown, lists: self.lists(), answer };
-        self.asker()?
+        let question = CheckRequest { presented, lists: self.lists(), answer };
+        self.sender()?
             .try_send(question)
             .map_err(|_| format!("{QUEUED_CHECKS_MAX} revocation checks are already waiting"))?;
         answered.await.unwrap_or_else(|_| Err("the revocation check of its certificate was aborted".to_owned()))
     }
 
     /// Starts the thread for the first check.
-    fn asker(&self) -> Result<mpsc::Sender<CheckRequest>, String> {
+    fn sender(&self) -> Result<mpsc::Sender<CheckRequest>, String> {
         let mut questions = self.questions.lock();
         if let Some(sender) = &*questions {
             return Ok(sender.clone());

@@ -35,7 +35,8 @@ fn a_revocation_list_has_a_scope_and_an_expiry() {
     for name in ["list", "list-for-users"] {
         let list = Crl::read(input(name)).unwrap();
         let begin = revoked.validity().not_before.timestamp();
-        let has = |certificate: &X509Certificate<'_>, key: &[u8], now| list.has(certificate, key, now, &algorithms);
+        let has =
+            |certificate: &X509Certificate<'_>, key: &[u8], now| list.contains(certificate, key, now, &algorithms);
         assert_eq!(has(&revoked, key, begin + DAY), Ok(true), "{name}");
         assert_eq!(list.issuer(), "CN=ca,O=Example");
         for (refused, expected) in [
@@ -53,7 +54,7 @@ fn a_revocation_list_has_a_scope_and_an_expiry() {
             _ => assert_eq!(of_authority, Err("the list is for other certificates of the CA".to_owned())),
         }
     }
-    assert_eq!(list::points(&revoked), ["http://127.0.0.1/ca.crl"]);
+    assert_eq!(list::distribution_points(&revoked), ["http://127.0.0.1/ca.crl"]);
 }
 
 #[test]

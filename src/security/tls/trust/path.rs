@@ -54,7 +54,7 @@ pub(super) fn find(trust: &Trust, presented: &[Certificate<'_>], now: UnixTime) 
     let mut search = Search { trust, now, steps_left: STEPS_MAX, error: None };
     let links = match ordered_path(trust, presented) {
         Some(path) => search.complete(&path.iter().collect::<Vec<_>>()),
-        None => search.climb(&mut vec![&presented[0]], &presented[1..]),
+        None => search.extend_path(&mut vec![&presented[0]], &presented[1..]),
     };
     links.ok_or_else(|| match search.error {
         Some(error @ PathError::Invalid(_)) => error,
@@ -84,7 +84,7 @@ fn ordered_path<'a, 'b>(trust: &Trust, presented: &'a [Certificate<'b>]) -> Opti
 
 impl Search<'_> {
     /// Extends the path with `others` until it is valid.
-    fn climb<'a, 'b>(
+    fn extend_path<'a, 'b>(
         &mut self,
         path: &mut Vec<&'a Certificate<'b>>,
         others: &'a [Certificate<'b>],
@@ -101,7 +101,7 @@ impl Search<'_> {
                 && last.identifies_issuer(other);
             if may_be_issuer {
                 path.push(other);
-                if let Some(links) = self.climb(path, others) {
+                if let Some(links) = self.extend_path(path, others) {
                     return Some(links);
                 }
                 path.pop();

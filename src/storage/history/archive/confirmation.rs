@@ -14,7 +14,7 @@ use crate::snapshot::{self, SnapshotFile};
 /// Only so many znodes are searched for evidence, so that a large tree does not delay the catch-up.
 const ZNODES_MAX: usize = 10_000;
 
-/// A kept history that the present one continues, usually after a gap.
+/// An archive that the present history continues, usually after a gap.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Predecessor {
     pub dirs: DataDirs,
@@ -26,23 +26,23 @@ pub struct Predecessor {
 /// without it.
 pub fn predecessors(dirs: &DataDirs) -> Result<Vec<Predecessor>, StorageError> {
     let mut found = Vec::new();
-    for kept in list(dirs)? {
-        let Some(Note { reason, last: Some(last), .. }) = kept.note else { continue };
-        if present_reason(reason, &kept.dirs, dirs)? == Reason::CatchUp
-            && let Some(through) = committed_through(&kept.dirs, Zxid(last), dirs)?
+    for archive in list(dirs)? {
+        let Some(Note { reason, last: Some(last), .. }) = archive.note else { continue };
+        if present_reason(reason, &archive.dirs, dirs)? == Reason::CatchUp
+            && let Some(through) = committed_through(&archive.dirs, Zxid(last), dirs)?
         {
-            found.push(Predecessor { dirs: kept.dirs, through });
+            found.push(Predecessor { dirs: archive.dirs, through });
         }
     }
     Ok(found)
 }
 
-/// How far the history in `kept`, which ends with `last`, is a committed part of that in `current`.
-fn committed_through(kept: &DataDirs, last: Zxid, current: &DataDirs) -> Result<Option<Zxid>, StorageError> {
-    let old = identity::load(&kept.snapshots)?;
+/// How far the history in `archive`, which ends with `last`, is a committed part of that in `current`.
+fn committed_through(archive: &DataDirs, last: Zxid, current: &DataDirs) -> Result<Option<Zxid>, StorageError> {
+    let old = identity::load(&archive.snapshots)?;
     let now = identity::load(&current.snapshots)?;
     let Some((old, now)) = old.zip(now) else { return Ok(None) };
-    let known_then = identity::load_positions(&kept.snapshots)?.own.zxid;
+    let known_then = identity::load_positions(&archive.snapshots)?.own.zxid;
     let known_now = identity::load_positions(&current.snapshots)?.own.zxid;
     // A commit proves those before it in its epoch. It says nothing about the end of an earlier epoch.
     let commits = now.lineage.starts().iter().map(|start| start.after).chain([known_now]);
@@ -53,8 +53,8 @@ fn committed_through(kept: &DataDirs, last: Zxid, current: &DataDirs) -> Result<
 }
 
 /// A replacement counts as a catch-up once it is confirmed.
-pub(super) fn present_reason(noted: Reason, kept: &DataDirs, current: &DataDirs) -> Result<Reason, StorageError> {
-    let is_catch_up = noted == Reason::Replacement && is_confirmed(kept, current)? == Some(true);
+pub(super) fn present_reason(noted: Reason, archive: &DataDirs, current: &DataDirs) -> Result<Reason, StorageError> {
+    let is_catch_up = noted == Reason::Replacement && is_confirmed(archive, current)? == Some(true);
     Ok(if is_catch_up { Reason::CatchUp } else { noted })
 }
 
@@ -77,10 +77,10 @@ pub(super) fn reason(dirs: &DataDirs, last: Zxid, tree: &Tree) -> Result<Reason,
     Ok(if is_confirmed { Reason::CatchUp } else { Reason::Replacement })
 }
 
-/// Whether the history in `current` has what the one in `kept` knew as committed. `None` if that is not recorded.
-pub(super) fn is_confirmed(kept: &DataDirs, current: &DataDirs) -> Result<Option<bool>, StorageError> {
-    let committed = identity::load_positions(&kept.snapshots)?.own.zxid;
-    let old = identity::load(&kept.snapshots)?;
+/// Whether the history in `current` has what the one in `archive` knew as committed. `None` if that is not recorded.
+pub(super) fn is_confirmed(archive: &DataDirs, current: &DataDirs) -> Result<Option<bool>, StorageError> {
+    let committed = identity::load_positions(&archive.snapshots)?.own.zxid;
+    let old = identity::load(&archive.snapshots)?;
     let now = identity::load(&current.snapshots)?;
     let Some((old, now)) = old.zip(now) else { return Ok(None) };
     let reached = identity::load_positions(&current.snapshots)?.own.zxid;

@@ -50,33 +50,33 @@ fn count_max(reason: Reason) -> usize {
     }
 }
 
-/// Removes the kept histories, or their parts, that exceed a limit. Returns whether there were any.
+/// Removes the archives, or their parts, that exceed a limit. Returns whether there were any.
 pub fn expire(dirs: &DataDirs, allowance: RetentionBudget, is_space_low: bool) -> Result<bool, StorageError> {
     let mut expired = surplus(dirs, if is_space_low { RetentionBudget::default() } else { allowance })?;
     let mut newer = Vec::new();
     let mut tail_bytes = 0;
     let tail_bytes_max = if is_space_low { LOW_SPACE_TAIL_BYTES_MAX } else { TAIL_BYTES_MAX };
-    for mut kept in list(dirs)?.into_iter().rev() {
-        let Some(noted) = kept.note else { continue };
-        let note = Note { reason: confirmation::present_reason(noted.reason, &kept.dirs, dirs)?, ..noted };
+    for mut archive in list(dirs)?.into_iter().rev() {
+        let Some(noted) = archive.note else { continue };
+        let note = Note { reason: confirmation::present_reason(noted.reason, &archive.dirs, dirs)?, ..noted };
         if note != noted {
             // The next call comes to the same result, unless the lineage has moved on.
-            let _ = kept.write_note(note);
+            let _ = archive.write_note(note);
         }
-        if note.reason == Reason::Corruption && confirmation::is_confirmed(&kept.dirs, dirs)? == Some(false) {
+        if note.reason == Reason::Corruption && confirmation::is_confirmed(&archive.dirs, dirs)? == Some(false) {
             continue;
         }
         let rank = newer.iter().filter(|reason| **reason == note.reason).count();
         newer.push(note.reason);
         let first = if note.reason == Reason::Truncation { note.tail_segment } else { None };
         let is_tail = |file: &PathBuf| first.is_some() && segments::sequence_of(file) >= first;
-        let (tail, earlier): (Vec<_>, Vec<_>) = kept.files(None)?.into_iter().partition(is_tail);
+        let (tail, earlier): (Vec<_>, Vec<_>) = archive.files(None)?.into_iter().partition(is_tail);
         tail_bytes += bytes(&tail);
         if rank >= count_max(note.reason)
             || note.expires().is_some_and(|time| time <= now())
             || first.is_some() && rank > 0 && tail_bytes > tail_bytes_max
         {
-            expired.extend(kept.all_paths()?);
+            expired.extend(archive.all_paths()?);
         } else if first.is_some() && (is_space_low || rank >= WHOLE_TRUNCATIONS_MAX) {
             expired.extend(earlier);
         }
@@ -93,23 +93,23 @@ pub fn expire(dirs: &DataDirs, allowance: RetentionBudget, is_space_low: bool) -
 /// The files and directories beyond the allowance, in the order of their removal. Only a catch-up loses its last state.
 pub(crate) fn surplus(dirs: &DataDirs, mut left: RetentionBudget) -> Result<Vec<PathBuf>, StorageError> {
     let mut surplus = Vec::new();
-    for kept in list(dirs)?.into_iter().rev() {
-        let Some(note) = kept.note else { continue };
-        let base = match (confirmation::present_reason(note.reason, &kept.dirs, dirs)?, note.base) {
+    for archive in list(dirs)?.into_iter().rev() {
+        let Some(note) = archive.note else { continue };
+        let base = match (confirmation::present_reason(note.reason, &archive.dirs, dirs)?, note.base) {
             (Reason::CatchUp, _) => None,
             (_, Some(base)) => Some(Zxid(base)),
             (_, None) => continue,
         };
-        let all = kept.files(None)?;
+        let all = archive.files(None)?;
         let snapshots: Vec<Zxid> = all.iter().filter_map(|file| Some(snapshot::of_name(file)?.0)).collect();
-        let fits = |zxid: &Zxid| kept.files(Some(*zxid)).is_ok_and(|files| bytes(&files) <= left.bytes);
+        let fits = |zxid: &Zxid| archive.files(Some(*zxid)).is_ok_and(|files| bytes(&files) <= left.bytes);
         let allowed = snapshots.partition_point(fits).max(left.snapshots);
         left.snapshots = left.snapshots.saturating_sub(snapshots.len());
         left.bytes = left.bytes.saturating_sub(bytes(&all));
         match snapshots.into_iter().take(allowed).chain(base).min() {
-            None => surplus.extend(kept.all_paths()?),
+            None => surplus.extend(archive.all_paths()?),
             oldest => {
-                let staying = BTreeSet::from_iter(kept.files(oldest)?);
+                let staying = BTreeSet::from_iter(archive.files(oldest)?);
                 surplus.extend(all.into_iter().filter(|file| !staying.contains(file)));
             }
         }

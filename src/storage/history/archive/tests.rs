@@ -30,7 +30,7 @@ fn tree_of(zxids: impl IntoIterator<Item = i64>) -> DataTree {
 }
 
 fn reasons(dirs: &DataDirs) -> Vec<Reason> {
-    list(dirs).unwrap().iter().filter_map(|kept| Some(kept.note?.reason)).collect()
+    list(dirs).unwrap().iter().filter_map(|archive| Some(archive.note?.reason)).collect()
 }
 
 /// A member with the transactions up to 120 of epoch 0, of which it knows 100 as committed.
@@ -66,8 +66,8 @@ fn a_history_survives_its_replacement() {
         before_replacement(&dirs, Zxid(120), replacement.tree()).unwrap();
         replace::replace(&dirs, &SnapshotSource::of(&replacement, true), Compression::None).unwrap();
         assert_eq!(reasons(&dirs), [expected], "{replacement:?}");
-        for kept in &list(&dirs).unwrap() {
-            assert_eq!(last_of(&kept.dirs), 120);
+        for archive in &list(&dirs).unwrap() {
+            assert_eq!(last_of(&archive.dirs), 120);
         }
     }
 }
@@ -81,8 +81,8 @@ fn committed_writes_expire_only_once_the_lineage_confirms_them() {
         replace::set_aside(&dirs).unwrap();
         identity.lineage.push(EpochStart { epoch: Epoch(1), after: Zxid(after), leader: 5 });
         identity::save(dir.path(), &identity).unwrap();
-        for mut kept in list(&dirs).unwrap() {
-            kept.write_note(Note { time: now() - 300 * DAY_SECONDS, ..kept.note.unwrap() }).unwrap();
+        for mut archive in list(&dirs).unwrap() {
+            archive.write_note(Note { time: now() - 300 * DAY_SECONDS, ..archive.note.unwrap() }).unwrap();
         }
         expire(&dirs, AMPLE, true).unwrap();
         assert_eq!(reasons(&dirs), expected);
@@ -108,7 +108,7 @@ fn routine_histories_are_limited_and_evict_no_others() {
     for (is_space_low, catch_ups, whole_truncations) in [(false, 20, 3), (true, 0, 0)] {
         expire(&dirs, AMPLE, is_space_low).unwrap();
         assert_eq!(reasons(&dirs), [&rare[..], &[Reason::Truncation; 100], &vec![Reason::CatchUp; catch_ups]].concat());
-        let with = |name| list(&dirs).unwrap().iter().filter(|kept| kept.dirs.log.join(name).exists()).count();
+        let with = |name| list(&dirs).unwrap().iter().filter(|archive| archive.dirs.log.join(name).exists()).count();
         assert_eq!(with("snapshot.32"), rare.len() + catch_ups + whole_truncations);
         assert_eq!(["ringlog.0000000000000004", IDENTITY, POSITIONS].map(with), [reasons(&dirs).len(); 3]);
     }
@@ -116,8 +116,8 @@ fn routine_histories_are_limited_and_evict_no_others() {
     File::options().write(true).open(segments::path(dir.path(), 4)).unwrap().set_len(5 << 20).unwrap();
     expire(&dirs, AMPLE, true).unwrap();
     for (days, left) in [(6, 7), (7, 4), (29, 4), (30, 3), (300, 3)] {
-        for mut kept in list(&dirs).unwrap() {
-            kept.write_note(Note { time: now() - days * DAY_SECONDS, ..kept.note.unwrap() }).unwrap();
+        for mut archive in list(&dirs).unwrap() {
+            archive.write_note(Note { time: now() - days * DAY_SECONDS, ..archive.note.unwrap() }).unwrap();
         }
         expire(&dirs, AMPLE, false).unwrap();
         assert_eq!(reasons(&dirs).len(), left, "after {days} days");
@@ -138,10 +138,10 @@ fn a_history_of_two_directories_has_two_parts_and_old_kinds_never_expire() {
     before_conflict(&dirs).unwrap();
     expire(&dirs, AMPLE, true).unwrap();
     assert_eq!(reasons(&dirs), [Reason::Conflict; 2]);
-    let kept = list(&dirs).unwrap().remove(4).dirs;
-    assert_eq!(directory::recorded_log_dir(&kept.snapshots), Some(log.path().join("older-history.10")));
-    assert!(kept.snapshots.join("snapshot.32").exists());
-    assert_eq!(last_of(&kept), 120);
+    let archive = list(&dirs).unwrap().remove(4).dirs;
+    assert_eq!(directory::recorded_log_dir(&archive.snapshots), Some(log.path().join("older-history.10")));
+    assert!(archive.snapshots.join("snapshot.32").exists());
+    assert_eq!(last_of(&archive), 120);
 }
 
 fn replace_by(dirs: &DataDirs, last: i64, replacement: &DataTree) {
@@ -149,13 +149,13 @@ fn replace_by(dirs: &DataDirs, last: i64, replacement: &DataTree) {
     replace::replace(dirs, &SnapshotSource::of(replacement, true), Compression::None).unwrap();
 }
 
-/// The snapshots of each kept history. Checks that those of [`member`] have their log.
-fn kept_snapshots(dirs: &DataDirs) -> Vec<Vec<i64>> {
-    let of = |kept: &Archive| {
-        let zxids: Vec<i64> = snapshot::list(&kept.dirs.snapshots).unwrap().iter().map(|file| file.zxid.0).collect();
+/// The snapshots of each archive. Checks that those of [`member`] have their log.
+fn archived_snapshots(dirs: &DataDirs) -> Vec<Vec<i64>> {
+    let of = |archive: &Archive| {
+        let zxids: Vec<i64> = snapshot::list(&archive.dirs.snapshots).unwrap().iter().map(|file| file.zxid.0).collect();
         for next in zxids.iter().filter(|zxid| **zxid < 120).map(|zxid| Zxid(zxid + 1)) {
             let options = open::Options { until: Some(next), ..open::Options::default() };
-            assert_eq!(open::recover(&kept.dirs, &options).unwrap().data_tree.tree().zxid(), next);
+            assert_eq!(open::recover(&archive.dirs, &options).unwrap().data_tree.tree().zxid(), next);
         }
         zxids
     };
@@ -168,17 +168,17 @@ fn catch_ups_lose_their_oldest_snapshots_to_the_budget_and_to_purges() {
     let dirs = DataDirs::same(dir.path());
     replace_by(&dirs, 120, &tree_of(1..=130));
     replace_by(&dirs, 130, &tree_of(1..=140));
-    let files = list(&dirs).unwrap().into_iter().flat_map(|kept| files_from(&kept.dirs, None).unwrap());
+    let files = list(&dirs).unwrap().into_iter().flat_map(|archive| files_from(&archive.dirs, None).unwrap());
     let bytes = files.map(|file| file.metadata().unwrap().len()).sum();
     let removes = |snapshots, bytes| expire(&dirs, RetentionBudget { snapshots, bytes }, false).unwrap();
     assert!(!removes(0, bytes) && !removes(4, 0));
-    assert_eq!(kept_snapshots(&dirs), [vec![50, 40, 10], vec![130]]);
+    assert_eq!(archived_snapshots(&dirs), [vec![50, 40, 10], vec![130]]);
     assert!(removes(0, bytes - 1));
-    assert_eq!(kept_snapshots(&dirs), [vec![50, 40], vec![130]]);
+    assert_eq!(archived_snapshots(&dirs), [vec![50, 40], vec![130]]);
     assert!(!segments::path(&dir.path().join("older-history.1"), 1).exists());
     for (keep, expected) in [(3, &[[50], [130]][..]), (2, &[[130]]), (1, &[])] {
         purge::remove(&purge::find_purgeable(&dirs, keep, Purger::Command).unwrap().files).unwrap();
-        assert_eq!(kept_snapshots(&dirs), expected);
+        assert_eq!(archived_snapshots(&dirs), expected);
     }
 }
 
@@ -190,9 +190,9 @@ fn a_history_that_may_be_the_only_copy_keeps_its_last_intact_snapshot() {
         let dirs = DataDirs::same(dir.path());
         snapshot_marker::record(dir.path(), SnapshotId::of(tree_of(1..=40).tree())).unwrap();
         replace_by(&dirs, 120, &replacement);
-        assert_eq!(kept_snapshots(&dirs), [at_first]);
+        assert_eq!(archived_snapshots(&dirs), [at_first]);
         expire(&dirs, AMPLE, true).unwrap();
-        assert_eq!(kept_snapshots(&dirs), [[50, 40]]);
+        assert_eq!(archived_snapshots(&dirs), [[50, 40]]);
         assert_eq!(predecessors(&dirs).unwrap(), []);
     }
 }
@@ -234,6 +234,6 @@ fn without_hard_links_only_what_may_be_lost_is_copied() {
         };
         files::observe(Box::new(refuse), || replace_by(&dirs, 120, &replacement));
         expire(&dirs, AMPLE, false).unwrap();
-        assert_eq!(kept_snapshots(&dirs), expected);
+        assert_eq!(archived_snapshots(&dirs), expected);
     }
 }
