@@ -267,7 +267,6 @@ pub struct RestoreOptions {
     /// AdminServers, such as http://zk1:8080, separated by commas. Name all members of an ensemble.
     #[arg(
         long,
-        alias = "servers",
         value_name = "URL",
         value_delimiter = ',',
         conflicts_with = "output",

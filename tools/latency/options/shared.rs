@@ -14,13 +14,7 @@ use crate::thresholds::Thresholds;
 pub struct Target {
     /// The servers, as a connection string. The default port is 2181, and all paths are below the chroot. Connections
     /// are spread over the servers; a load reopens a lost one at the next server.
-    #[arg(
-        long,
-        alias = "server",
-        value_name = "HOST:PORT,..[/CHROOT]",
-        value_delimiter = ',',
-        default_value = "127.0.0.1:2181"
-    )]
+    #[arg(long, value_name = "HOST:PORT,..[/CHROOT]", value_delimiter = ',', default_value = "127.0.0.1:2181")]
     pub servers: Vec<String>,
     /// Use TLS, and trust servers with certificates from this CA.
     #[arg(long, value_name = "FILE")]
