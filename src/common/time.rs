@@ -130,8 +130,11 @@ fn unix_time(text: &str) -> Result<Moment, Reason> {
 }
 
 fn time_of_day(text: &str, now: &Zoned, start: Option<i64>) -> Result<Moment, Reason> {
+    if !text.contains(':') {
+        return Err(Reason::UnknownForm);
+    }
     let padded = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
-    let time: Time = padded.parse().ok().filter(|_| text.contains(':')).ok_or(Reason::UnknownForm)?;
+    let time: Time = padded.parse().map_err(|_| Reason::UnknownForm)?;
     let zone = now.time_zone();
     let length_ms = length_ms(text);
     let day = match start.and_then(|ms| Timestamp::from_millisecond(ms).ok()).map(|start| zone.to_datetime(start)) {
@@ -193,7 +196,10 @@ fn span_ago(text: &str, now: &Zoned) -> Result<Moment, Reason> {
         return Err(Reason::PlusSign);
     }
     // jiff reads `03:15:00` as a span too.
-    let span: Span = text.parse().ok().filter(|_| !text.contains(':')).ok_or(Reason::UnknownForm)?;
+    if text.contains(':') {
+        return Err(Reason::UnknownForm);
+    }
+    let span: Span = text.parse().map_err(|_| Reason::UnknownForm)?;
     // `ago` and a minus both make the span negative.
     let found = now.checked_sub(span.abs()).map_err(|_| Reason::UnknownForm)?;
     Ok(Moment::exact(found.timestamp()))

@@ -188,7 +188,7 @@ impl Gossip {
         }
     }
 
-    /// A link has ended, and with it the news of the servers behind it.
+    /// A link has ended, and with it the notices of the servers behind it.
     pub fn forget(&self, link: LearnerLinkId) {
         let table = &mut *self.table.lock();
         table.links.remove(&link);

@@ -126,7 +126,10 @@ fn quoted(word: &str) -> String {
 /// The hint for arguments that no server has seen: those in another order, and half-typed ones.
 fn for_arguments(text: &str, words: &[String]) -> Option<String> {
     // An error without a text was printed earlier.
-    let name = words.first().filter(|_| !text.is_empty())?;
+    if text.is_empty() {
+        return None;
+    }
+    let name = words.first()?;
     let unknown = text.strip_prefix("Unrecognized option: ").and_then(|rest| rest.lines().next());
     if let Some(option) = unknown.filter(|option| OF_PROGRAM.contains(option)) {
         return Some(format!("{option} stands before the command: ringkeeper-cli {option} … {name} …"));
@@ -205,12 +208,16 @@ pub fn check_servers(text: &str) -> Result<(), String> {
 
 /// The chroot of the client, if it does not exist.
 fn missing_chroot(client: &Client) -> Option<&str> {
-    client.chroot().filter(|_| matches!(client.exists("/", false), Ok(None)))
+    let chroot = client.chroot()?;
+    matches!(client.exists("/", false), Ok(None)).then_some(chroot)
 }
 
 /// Refuses an entry with a password in place of its digest: nobody could log in as that user.
 pub fn check_digest(acl: &Acl, perms: &str) -> Result<(), Failure> {
-    let Some((user, digest)) = acl.id.id.split_once(':').filter(|_| acl.id.scheme == "digest") else { return Ok(()) };
+    if acl.id.scheme != "digest" {
+        return Ok(());
+    }
+    let Some((user, digest)) = acl.id.id.split_once(':') else { return Ok(()) };
     let base64 = base64::engine::general_purpose::STANDARD;
     if base64.decode(digest).is_ok_and(|digest| DIGEST_BYTES.contains(&digest.len())) {
         return Ok(());

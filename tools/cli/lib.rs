@@ -64,27 +64,34 @@ pub fn main(version_line: &'static str) -> ExitCode {
         return pods::main();
     }
     ringkeeper_common::generate::run_if_requested(definition::command);
+    match parse_arguments() {
+        Ok(options) => run(&options),
+        Err(exit) => exit,
+    }
+}
+
+/// If there is nothing to run, prints the help, the version or an error, and returns the exit code.
+fn parse_arguments() -> Result<Options, ExitCode> {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
-    let arguments = match arguments {
-        Ok(arguments) => arguments,
-        // The server would store other data than the argument.
-        Err(word) => {
-            let why = format!("The argument {word:?} is not UTF-8. set -b stores any data, which it takes as base64");
-            return invalid(&why, std::env::args_os().any(|word| word == "--json"));
-        }
-    };
-    let options = match Options::parse(arguments, std::env::var(options::SERVER_VARIABLE).ok()) {
-        Ok(options) => options,
-        Err(Other::Help) => {
+    // The server would store other data than the argument.
+    let arguments = arguments.map_err(|word| {
+        let why = format!("The argument {word:?} is not UTF-8. set -b stores any data, which it takes as base64");
+        invalid(&why, std::env::args_os().any(|word| word == "--json"))
+    })?;
+    Options::parse(arguments, std::env::var(options::SERVER_VARIABLE).ok()).map_err(|exit| match exit {
+        Other::Help => {
             output::print(&options::help());
-            return ExitCode::SUCCESS;
+            ExitCode::SUCCESS
         }
-        Err(Other::Version) => {
+        Other::Version => {
             output::print(concat!("ringkeeper-cli ", env!("CARGO_PKG_VERSION"), "\n"));
-            return ExitCode::SUCCESS;
+            ExitCode::SUCCESS
         }
-        Err(Other::Wrong { why, json }) => return invalid(&why, json),
-    };
+        Other::Wrong { why, json } => invalid(&why, json),
+    })
+}
+
+fn run(options: &Options) -> ExitCode {
     let needs_session = shell::needs_session(&options.command);
     let place = GlobalOptions {
         server: options.server.clone(),
@@ -94,7 +101,7 @@ pub fn main(version_line: &'static str) -> ExitCode {
     };
     let connects =
         needs_session || options.command.first().is_some_and(|name| shell::ASK_SERVERS.contains(&name.as_str()));
-    let connector = if connects { connector(&options) } else { Ok(Connector::default()) };
+    let connector = if connects { connector(options) } else { Ok(Connector::default()) };
     let connector = connector.map(|connector| Connector { place, ..connector });
     let connector = match connector {
         Ok(connector) => connector,

@@ -15,11 +15,11 @@ pub fn of(mut input: impl BufRead) -> impl Iterator<Item = io::Result<Vec<u8>>> 
             if std::mem::take(&mut is_first) {
                 order = utf_16(&line);
             }
-            let Some(from_bytes) = order.filter(|_| read.as_ref().is_ok_and(|len| *len > 0)) else {
-                return match read {
-                    Ok(_) if line.is_empty() => None,
-                    read => Some(read.map(|_| to_utf_8(std::mem::take(&mut line), order))),
-                };
+            let from_bytes = match (read, order) {
+                (Err(error), _) => return Some(Err(error)),
+                (Ok(1..), Some(from_bytes)) => from_bytes,
+                _ if line.is_empty() => return None,
+                _ => return Some(Ok(to_utf_8(line, order))),
             };
             // This byte may be half of another character, or the first half of a newline.
             if line.len() % 2 == 1

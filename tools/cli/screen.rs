@@ -34,7 +34,7 @@ struct PromptPrinter {
     printer: JoinHandle<()>,
 }
 
-/// What the user hears about the connection, beside the prompt and the errors of commands.
+/// What the user is shown about the connection, beside the prompt and the errors of commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verbosity {
     Nothing,
@@ -246,7 +246,9 @@ impl Sink for Screen {
         }
         // Only Apache's shell prints each state of the session between the answers.
         if event.kind == EventKind::None && self.form == OutputStyle::Own {
-            if let Some(text) = state.loss(event.state).filter(|_| self.talk == Verbosity::Losses) {
+            if let Some(text) = state.loss(event.state)
+                && self.talk == Verbosity::Losses
+            {
                 state.remark(format!("{}\n", paint(text, Color::Yellow, self.colors.err)));
             }
             return;

@@ -87,7 +87,7 @@ const BUILTINS: &[Entry] = &[
     },
 ];
 
-/// Commands that ask servers without a session.
+/// Commands that query servers without a session.
 pub const ASK_SERVERS: [&str; 6] = [bundle::NAME, events::NAME, SESSIONS, status::NAME, top::NAME, WATCHES];
 /// Commands that need no server.
 const LOCAL: [&str; 2] = ["history", "version"];
@@ -197,7 +197,7 @@ impl Shell {
     /// The client, if it may answer requests at once.
     pub fn connected_client(&self) -> Option<&Client> {
         let is_connected = matches!(self.state(), State::Connected | State::ConnectedReadOnly);
-        self.client.as_ref().filter(|_| is_connected)
+        if is_connected { self.client.as_ref() } else { None }
     }
 
     /// The text before the input line, and the colour of its state.
@@ -323,48 +323,9 @@ impl Shell {
             ("history", _) => self.show_history(),
             ("help", command) => return self.help(command).map(|()| Next::More),
             ("version", _) => self.out.put("version", crate::version::line()),
-            (status::NAME, _) => {
-                let tls = self.connector.options.access.tls.clone();
-                let servers = self.servers();
-                return status::status(&mut self.out, &servers, tls.as_ref()).map(|()| Next::More);
-            }
-            (top::NAME, _) => {
-                let place = GlobalOptions { server: self.servers(), ..self.connector.place.clone() };
-                let tls = self.connector.options.access.tls.clone();
-                return top::top(&mut self.out, &self.screen, &place, tls.as_ref(), words).map(|()| Next::More);
-            }
-            (name @ (bundle::NAME | events::NAME | SESSIONS | WATCHES), _) => {
-                let place = GlobalOptions { server: self.servers(), ..self.connector.place.clone() };
-                let tls = self.connector.options.access.tls.clone();
-                let run = match name {
-                    bundle::NAME => bundle::bundle,
-                    events::NAME => events::events,
-                    SESSIONS => clients::sessions,
-                    _ => clients::watches,
-                };
-                return run(&mut self.out, &place, tls.as_ref(), words).map(|()| Next::More);
-            }
-            ("printwatches", word) => {
-                match word {
-                    Some(word) if self.out.is_json() && !matches!(word, "on" | "off") => {
-                        return Err(Failure::malformed("printwatches on|off"));
-                    }
-                    Some(word) => self.screen.set_prints_watches(word == "on"),
-                    None => {
-                        let state = if self.screen.prints_watches() { "on" } else { "off" };
-                        self.out.line(format_args!("printwatches is {state}"));
-                    }
-                }
-                self.out.put("printwatches", self.screen.prints_watches());
-            }
-            ("connect", host) => {
-                let host = host.map_or_else(|| self.host.clone(), str::to_owned);
-                self.connect(&host)?;
-                if let Some(client) = self.client.as_ref().filter(|_| !self.out.is_apaches()) {
-                    client.check()?;
-                }
-                self.out.put("server", host);
-            }
+            _ if ASK_SERVERS.contains(&name) => return self.run_without_session(words).map(|()| Next::More),
+            ("printwatches", word) => self.print_watches(word)?,
+            ("connect", host) => self.reconnect(host)?,
             _ => {}
         }
         // Apache's shell also prints this after commands that need no session.
@@ -392,6 +353,51 @@ impl Shell {
             None => {}
         }
         Ok(Next::More)
+    }
+
+    /// Executes one of [`ASK_SERVERS`].
+    fn run_without_session(&mut self, words: &[String]) -> Result<(), Failure> {
+        let place = GlobalOptions { server: self.servers(), ..self.connector.place.clone() };
+        let tls = self.connector.options.access.tls.as_ref();
+        let out = &mut self.out;
+        match words[0].as_str() {
+            status::NAME => status::status(out, &place.server, tls),
+            top::NAME => top::top(out, &self.screen, &place, tls, words),
+            bundle::NAME => bundle::bundle(out, &place, tls, words),
+            events::NAME => events::events(out, &place, tls, words),
+            SESSIONS => clients::sessions(out, &place, tls, words),
+            WATCHES => clients::watches(out, &place, tls, words),
+            name => unreachable!("{name} needs a session"),
+        }
+    }
+
+    /// The command `printwatches`.
+    fn print_watches(&mut self, word: Option<&str>) -> Result<(), Failure> {
+        match word {
+            Some(word) if self.out.is_json() && !matches!(word, "on" | "off") => {
+                return Err(Failure::malformed("printwatches on|off"));
+            }
+            Some(word) => self.screen.set_prints_watches(word == "on"),
+            None => {
+                let state = if self.screen.prints_watches() { "on" } else { "off" };
+                self.out.line(format_args!("printwatches is {state}"));
+            }
+        }
+        self.out.put("printwatches", self.screen.prints_watches());
+        Ok(())
+    }
+
+    /// The command `connect`.
+    fn reconnect(&mut self, host: Option<&str>) -> Result<(), Failure> {
+        let host = host.map_or_else(|| self.host.clone(), str::to_owned);
+        self.connect(&host)?;
+        if !self.out.is_apaches()
+            && let Some(client) = &self.client
+        {
+            client.check()?;
+        }
+        self.out.put("server", host);
+        Ok(())
     }
 
     fn run(&mut self, command: &Command, words: &[String]) -> Result<(), Failure> {

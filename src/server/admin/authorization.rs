@@ -100,7 +100,7 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
         }
         ["ip"] | ["ip", _] => {
             let trusts = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
-            let forwarded = forwarded_for(asked).filter(|_| trusts);
+            let forwarded = if trusts { forwarded_for(asked) } else { None };
             Some(vec![Id::new("ip", forwarded.unwrap_or_else(|| asked.client.ip.to_string()))])
         }
         ["x509"] | ["x509", _] => {
@@ -109,7 +109,9 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
             let shown = &asked.client.certificates;
             let mut view = View::new(Arc::clone(&tls.source));
             view.context().verify_chain(shown).ok()?;
-            if let (Some(revocation), Some(shown)) = (&tls.revocation, view.context().presented_chain(Some(shown))) {
+            if let Some(revocation) = &tls.revocation
+                && let Some(shown) = view.context().presented_chain(Some(shown))
+            {
                 future::block_on(revocation.check(shown)).ok()?;
             }
             let name = name::identity(shown.first()?).ok()??.id;

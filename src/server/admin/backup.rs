@@ -36,19 +36,19 @@ struct LimiterState {
 }
 
 impl CommandLimiter {
-    /// Begins a turn. `None` if the request comes too soon.
+    /// `None` if the request comes too soon.
     fn begin(&self, now: Instant, interval: Duration) -> Option<CommandPermit<'_>> {
-        let mut turn = self.state.lock();
-        let is_soon = turn.last.is_some_and(|last| u128::from(now.since_ms(last)) < interval.as_millis());
-        if turn.is_busy || is_soon {
+        let mut state = self.state.lock();
+        let is_soon = state.last.is_some_and(|last| u128::from(now.since_ms(last)) < interval.as_millis());
+        if state.is_busy || is_soon {
             return None;
         }
-        turn.is_busy = true;
+        state.is_busy = true;
         Some(CommandPermit { turns: self, began: now })
     }
 }
 
-/// A turn in progress. Dropping it ends it.
+/// Held while a command runs.
 struct CommandPermit<'a> {
     turns: &'a CommandLimiter,
     began: Instant,
@@ -57,7 +57,7 @@ struct CommandPermit<'a> {
 impl CommandPermit<'_> {
     /// The command has succeeded, and the interval counts from its begin. A failed command starts no interval, so that
     /// it can be repeated at once.
-    fn is_done(&self) {
+    fn mark_succeeded(&self) {
         self.turns.state.lock().last = Some(self.began);
     }
 }
@@ -82,13 +82,17 @@ impl Routes {
         if asked.upload.is_some() != is_restore {
             return HttpResponse::text(405, "", "");
         }
-        let admin = self.config.admin_server.as_ref().expect("it is asked");
+        let admin = self.config.admin_server.as_ref().expect("the AdminServer has received this request");
         let (interval, turns) =
             if is_restore { (admin.restore, &self.restores) } else { (admin.snapshot, &self.snapshots) };
         let Some(interval) = interval else { return refused(503, None) };
         let Some(turn) = turns.begin(now, interval) else {
             let counts = &mut *self.telemetry.backups.lock();
-            *(if is_restore { &mut counts.restores_limited } else { &mut counts.snapshots_limited }) += 1;
+            if is_restore {
+                counts.restores_limited += 1;
+            } else {
+                counts.snapshots_limited += 1;
+            }
             return refused(429, None);
         };
         let answer = match asked.upload.take() {
@@ -96,7 +100,7 @@ impl Routes {
             Some(upload) => self.restore(upload),
         };
         if answer.is_ok() {
-            turn.is_done();
+            turn.mark_succeeded();
         }
         self.tell_audit(command, &ids, &asked, answer.is_ok());
         answer.unwrap_or_else(|why| {
@@ -144,8 +148,8 @@ fn load(mut from: impl Read) -> Result<(DataTree, Zxid), String> {
     let mut head = Vec::new();
     let longest = Compression::Snappy.magic().len() as u64;
     from.by_ref().take(longest).read_to_end(&mut head).map_err(broken_off)?;
-    let compressions = [Compression::Gzip, Compression::Snappy].into_iter();
-    let compression = compressions.clone().find(|it| head.starts_with(it.magic())).unwrap_or_default();
+    let compressions = [Compression::Gzip, Compression::Snappy];
+    let compression = compressions.into_iter().find(|it| head.starts_with(it.magic())).unwrap_or_default();
     let bytes = compression.reader(head.chain(from));
     let decoded = snapshot_load::load(bytes, Zxid::ZERO, |_| {}).map_err(|error| match error {
         LoadError::Io(error) => broken_off(error),
@@ -175,7 +179,7 @@ mod tests {
         let failed = turns.begin(Instant(1000), interval);
         assert!(failed.is_some() && turns.begin(Instant(1000), Duration::ZERO).is_none(), "one at a time");
         drop(failed);
-        turns.begin(Instant(1001), interval).expect("it is free").is_done();
+        turns.begin(Instant(1001), interval).expect("it is free").mark_succeeded();
         assert!(turns.begin(Instant(1100), interval).is_none());
         assert!(turns.begin(Instant(1101), interval).is_some());
     }

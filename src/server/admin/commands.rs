@@ -176,12 +176,7 @@ impl Routes {
                 self.control.trace_mask.store(mask, Relaxed);
                 put("tracemask", json!(mask));
             }
-            "hash" => {
-                let digests = self.monitor.digests()?;
-                let digest =
-                    |(zxid, digest): (Zxid, u64)| json!({"zxid": zxid.0, "digest": digest, "digest_version": 2});
-                put("digests", digests.into_iter().map(digest).collect());
-            }
+            "hash" => put("digests", self.monitor.digests()?.into_iter().map(digest_json).collect()),
             "initial_configuration" => put("initial_configuration", json!(self.monitor.initial_configuration)),
             "is_read_only" => put("read_only", json!(is_read_only(total))),
             "last_snapshot" => {
@@ -190,25 +185,7 @@ impl Routes {
                 put("timestamp", json!(seconds));
             }
             "leader" => *data = self.leader_json(total)?,
-            "observers" => {
-                let observers = self.control.ordering_report()?.status.and_then(|status| status.observers);
-                let observers = observers.unwrap_or_default();
-                put("synced_observers", json!(observers.len()));
-                let links = self.telemetry.learner_links.lock();
-                let known = observers.iter().filter_map(|(sid, link)| Some((sid, links.get(link)?)));
-                put(
-                    "observers",
-                    known
-                        .map(|(sid, link)| {
-                            json!({
-                                "remote_socket_address": format!("/{}", link.remote),
-                                "sid": sid.0,
-                                "established": link.since.0,
-                            })
-                        })
-                        .collect(),
-                );
-            }
+            "observers" => *data = self.observers_json()?,
             "server_stats" => *data = server_stats_json(&self.monitor, total),
             "system_properties" => {
                 for setting in machine_defaults::effective(&self.config) {
@@ -263,6 +240,20 @@ impl Routes {
             "leader_id": id.0,
             "leader_ip": member.map_or_else(String::new, |member| member.addresses[0].host.as_str().to_owned()),
         })))
+    }
+
+    fn observers_json(&self) -> Result<Map<String, Value>, QueryError> {
+        let observers = self.control.ordering_report()?.status.and_then(|status| status.observers).unwrap_or_default();
+        let links = self.telemetry.learner_links.lock();
+        let connected = observers.iter().filter_map(|(sid, link)| {
+            let link = links.get(link)?;
+            Some(json!({
+                "remote_socket_address": format!("/{}", link.remote),
+                "sid": sid.0,
+                "established": link.since.0,
+            }))
+        });
+        Ok(object(json!({"synced_observers": observers.len(), "observers": connected.collect::<Vec<_>>()})))
     }
 
     fn zab_state(&self, total: &Report) -> Result<Map<String, Value>, QueryError> {
@@ -328,6 +319,10 @@ fn server_stats_json(monitor: &Monitor, total: &Report) -> Map<String, Value> {
     }
     stats.insert("node_count".into(), json!(total.znodes));
     stats
+}
+
+fn digest_json((zxid, digest): (Zxid, u64)) -> Value {
+    json!({"zxid": zxid.0, "digest": digest, "digest_version": 2})
 }
 
 fn voting_view(view: Option<&QuorumVerifier>) -> Value {

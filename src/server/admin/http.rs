@@ -125,11 +125,11 @@ impl HttpResponse {
     }
 
     /// Answers a scraper. The only path is `/metrics`.
-    pub fn metrics(asked: &HttpRequest, metrics: impl Fn(Vec<String>) -> Result<String, QueryError>) -> HttpResponse {
-        if asked.path != "/metrics" {
+    pub fn metrics(request: &HttpRequest, metrics: impl Fn(Vec<String>) -> Result<String, QueryError>) -> HttpResponse {
+        if request.path != "/metrics" {
             return HttpResponse::text(404, "", "");
         }
-        let wanted = asked.query.iter().filter(|(key, _)| key == "name[]").map(|(_, name)| name.clone()).collect();
+        let wanted = request.query.iter().filter(|(key, _)| key == "name[]").map(|(_, name)| name.clone()).collect();
         let (status, text) = metrics(wanted).map_or_else(|error| (503, format!("{error}\n")), |text| (200, text));
         HttpResponse::text(status, prometheus::CONTENT_TYPE, text)
     }
@@ -277,7 +277,7 @@ async fn serve_one(
     drop(serving.await);
 }
 
-/// Answers a request. With `turns`, the request waits for a permit first.
+/// Handles a request. With `permits`, the request waits for a permit first.
 async fn answer(
     handler: Handler,
     client: Client,
@@ -300,35 +300,24 @@ async fn answer(
         Method::TRACE => return status(StatusCode::FORBIDDEN),
         _ => return allowed(StatusCode::METHOD_NOT_ALLOWED),
     };
-    let text = |name: &str| {
-        let value = request.headers().get(name)?;
-        String::from_utf8(value.as_bytes().to_vec()).ok()
-    };
-    let (bringing, brought) = upload();
-    let asked = HttpRequest {
-        path: decoded(request.uri().path()),
-        query: form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()).into_owned().collect(),
-        authorization: text("authorization"),
-        headers: request.headers().clone(),
-        client,
-        upload: is_post.then_some(brought),
-    };
-    let has_login = asked.authorization.is_some();
+    let (sender, upload) = upload();
+    let parsed = parse_request(&request, client, is_post.then_some(upload));
+    let has_login = parsed.authorization.is_some();
     let work = async {
         let turn = match turns {
             Some(turns) => turns.acquire_owned().await.ok(),
             None => None,
         };
-        // The turn lasts as long as the work, even if the client hangs up.
-        let answer = move || {
+        // The permit is held as long as the work lasts, even if the client hangs up.
+        let job = move || {
             let _turn = turn;
-            handler(asked)
+            handler(parsed)
         };
-        tokio::task::spawn_blocking(answer).await
+        tokio::task::spawn_blocking(job).await
     };
     let body = async {
         if is_post {
-            bringing.bring(request.into_body(), idle).await;
+            sender.bring(request.into_body(), idle).await;
         }
         // This future never ends, so that the other one gives the answer.
         std::future::pending().await
@@ -339,6 +328,23 @@ async fn answer(
     if has_login && matches!(answer.status, 401 | 403) {
         tokio::time::sleep(REFUSED_PAUSE).await;
     }
+    encode_response(answer, is_post).await
+}
+
+fn parse_request(request: &Request<Incoming>, client: Client, upload: Option<Upload>) -> HttpRequest {
+    let authorization = request.headers().get(header::AUTHORIZATION);
+    HttpRequest {
+        path: decoded(request.uri().path()),
+        query: form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()).into_owned().collect(),
+        authorization: authorization.and_then(|value| String::from_utf8(value.as_bytes().to_vec()).ok()),
+        headers: request.headers().clone(),
+        client,
+        upload,
+    }
+}
+
+/// Waits for the first piece of a streamed body, because the status depends on it.
+async fn encode_response(answer: HttpResponse, is_post: bool) -> Response<Body> {
     let HttpResponse { status: mut code, content_type, headers, mut content } = answer;
     let mut response = Response::new(loop {
         break match content {
@@ -367,7 +373,7 @@ async fn answer(
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
     for (name, value) in headers {
-        let value = HeaderValue::from_str(&value).expect("a figure");
+        let value = HeaderValue::from_str(&value).expect("the values of our headers are ASCII");
         response.headers_mut().insert(HeaderName::from_static(name), value);
     }
     response

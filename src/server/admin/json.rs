@@ -87,7 +87,10 @@ struct Jackson {
 impl Jackson {
     fn new_line<W: ?Sized + Write>(&self, out: &mut W) -> io::Result<()> {
         out.write_all(b"\n")?;
-        (0..self.depth).try_for_each(|_| out.write_all(b"  "))
+        for _ in 0..self.depth {
+            out.write_all(b"  ")?;
+        }
+        Ok(())
     }
 }
 

@@ -86,8 +86,8 @@ impl Control {
         let mut all = Sessions::default();
         let mut next = Some(SessionId(i64::MIN));
         while let Some(first) = next {
-            let part;
-            (part, next) = self.query_ordering(move |view| Sessions::part(view, first))?;
+            let (part, following) = self.query_ordering(move |view| Sessions::part(view, first))?;
+            next = following;
             for (at, ids) in part.expiry.into_iter().filter(|(_, ids)| !ids.is_empty()) {
                 all.expiry.entry(at).or_default().extend(ids);
             }
@@ -115,7 +115,9 @@ impl Control {
                 });
                 ephemerals.take(DUMPED_PER_STEP).collect::<Vec<_>>()
             })?;
-            found.iter().try_for_each(|(session, path)| visit(*session, path))?;
+            for (session, path) in &found {
+                visit(*session, path)?;
+            }
             match found.get(DUMPED_PER_STEP - 1) {
                 Some(end) => last = end.clone(),
                 None => return Ok(()),
@@ -151,7 +153,11 @@ impl Control {
         let mut watches = BTreeMap::new();
         for (path, of_children) in self.query_clients(|_| watched)?.into_iter().flatten() {
             let (data, children) = watches.entry(path).or_default();
-            *(if of_children { children } else { data }) = true;
+            if of_children {
+                *children = true;
+            } else {
+                *data = true;
+            }
         }
         Ok(SessionDetails { ephemerals, watches })
     }

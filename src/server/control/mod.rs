@@ -89,11 +89,19 @@ pub struct OrderingView<'a> {
 impl OrderingView<'_> {
     /// `None` while a member changes its role.
     pub fn of(engine: &Engine, now: types::Instant) -> Option<OrderingView<'_>> {
-        let ((head, committed), pipeline, peer) = match engine {
-            Engine::Standalone(pipeline) => ((pipeline.head(), pipeline.committed()), Some(&**pipeline), None),
-            Engine::Ensemble(peer) => (peer.state()?, peer.pipeline(), Some(&**peer)),
-        };
-        Some(OrderingView { now, head, committed, pipeline, peer })
+        match engine {
+            Engine::Standalone(pipeline) => Some(OrderingView {
+                now,
+                head: pipeline.head(),
+                committed: pipeline.committed(),
+                pipeline: Some(pipeline),
+                peer: None,
+            }),
+            Engine::Ensemble(peer) => {
+                let (head, committed) = peer.state()?;
+                Some(OrderingView { now, head, committed, pipeline: peer.pipeline(), peer: Some(peer) })
+            }
+        }
     }
 }
 
@@ -180,12 +188,15 @@ impl Control {
 
     /// Fails if a shard has been silent for [`QUERY_TIMEOUT`], and still is. The whole process may have been paused.
     pub(crate) fn check_shards(&self) -> Result<(), QueryError> {
-        let mut silent = self.telemetry.silences().filter(|(_, silence)| *silence > Some(self.query_timeout));
-        silent.try_for_each(|(shard, _)| match shard {
-            Shard::Clients(shard) => self.send(shard, |_| Some(())).wait(),
-            Shard::Ordering => self.query_ordering(|_| ()),
-            Shard::Broadcast | Shard::Election => self.await_heartbeat(shard),
-        })
+        let silent = self.telemetry.silences().filter(|(_, silence)| *silence > Some(self.query_timeout));
+        for (shard, _) in silent {
+            match shard {
+                Shard::Clients(shard) => self.send(shard, |_| Some(())).wait()?,
+                Shard::Ordering => self.query_ordering(|_| ())?,
+                Shard::Broadcast | Shard::Election => self.await_heartbeat(shard)?,
+            }
+        }
+        Ok(())
     }
 
     /// Gives a silent shard that takes no queries as much time for a sign of life as the others get for a reply.

@@ -110,7 +110,9 @@ impl Control {
         loop {
             let mut window = self.pass(&mut range, &mut window_bytes)?;
             window.sort_unstable_by(|a, b| order.key_of(a).cmp(&order.key_of(b)));
-            window.into_iter().try_for_each(|watch| visit(watch.session, &watch.path))?;
+            for watch in window {
+                visit(watch.session, &watch.path)?;
+            }
             range.start = range.end.take();
             if range.start.is_none() {
                 return Ok(());

@@ -184,7 +184,7 @@ struct MembersView {
 }
 
 impl MembersView {
-    /// All news comes through the leader. So if that is silent, the state of the other members is unknown.
+    /// All gossip comes through the leader. So if that is silent, the state of the other members is unknown.
     fn note_leader_silence(&mut self, ms: u64) {
         if ms > LAG_MAX_MS && self.has_leader && self.leader != self.me {
             self.statuses.retain(|id, _| *id == self.me);
@@ -219,13 +219,13 @@ impl MembersView {
     }
 
     fn status_of(&self, member: &Member) -> Option<&MemberStatus> {
-        self.statuses.get(&member.id).filter(|_| self.role_of(member) != NOT_CONNECTED)
+        if self.role_of(member) == NOT_CONNECTED { None } else { self.statuses.get(&member.id) }
     }
 
     /// For a member that has left, its last status. One that is connected without a status may be Apache's by now.
     fn last_status_of(&self, member: &Member) -> Option<&MemberStatus> {
         let has_left = self.role_of(member) == NOT_CONNECTED;
-        self.status_of(member).or(self.last_statuses.get(&member.id).filter(|_| has_left))
+        if has_left { self.last_statuses.get(&member.id) } else { self.statuses.get(&member.id) }
     }
 
     fn progress_of(&self, member: &Member) -> Option<Progress> {
@@ -235,7 +235,7 @@ impl MembersView {
     /// The larger of what the leader and the member itself measure.
     fn lag_ms(&self, member: &Member) -> Option<u64> {
         let of_leader = self.progress_of(member).and_then(|progress| progress.lag_ms);
-        let silence = self.leader_silence_ms.filter(|_| member.id == self.leader);
+        let silence = if member.id == self.leader { self.leader_silence_ms } else { None };
         of_leader.max(silence).max(self.status_of(member).and_then(|status| status.lag_ms))
     }
 
@@ -287,11 +287,11 @@ impl MembersView {
     fn assess(&self) -> Assessment {
         let in_sync: BTreeMap<_, _> = self.members.iter().map(|member| (member.id, self.is_in_sync(member))).collect();
         let counted: Option<usize> = self.voters().map(|voter| in_sync[&voter.id].map(usize::from)).sum();
-        let voters_in_sync = counted.filter(|_| self.has_leader);
+        let voters_in_sync = if self.has_leader { counted } else { None };
         let voters = self.voters().count();
         let dependable = self.voters().filter(|voter| self.is_dependable(voter)).count();
         let failures_tolerated =
-            voters_in_sync.filter(|_| !self.is_weighted).map(|_| quorum::spare(dependable, voters));
+            (voters_in_sync.is_some() && !self.is_weighted).then(|| quorum::spare(dependable, voters));
         let count = voters_in_sync.map(|synced| quorum::count(synced, voters));
         let outlook = failures_tolerated.map(quorum::outlook);
         let mut findings: Vec<Finding> = self.members.iter().flat_map(|member| self.findings_of(member)).collect();
@@ -384,6 +384,7 @@ impl MembersView {
         let status = self.status_of(member);
         let progress = self.progress_of(member).unwrap_or_default();
         let last = self.last_status_of(member);
+        let with_disks = if self.has_full_disk(member) { last } else { status };
         let port = last.map(|status| status.client_port).filter(|port| *port >= 0);
         let client = port.map(|port| format!("{}:{port}", host_of(member)));
         json!({
@@ -400,7 +401,7 @@ impl MembersView {
             "lag_ms": self.lag_ms(member),
             "ack_p50_ms": progress.ack_p50_ms,
             "ack_p99_ms": progress.ack_p99_ms,
-            "disks": status.or(last.filter(|_| self.has_full_disk(member))).map(|status| &status.disks),
+            "disks": with_disks.map(|status| &status.disks),
             "certificate_seconds_left": status.and_then(|status| status.certificate_seconds_left),
             "connections": status.map(|status| status.connections),
             "watches": status.and_then(|status| status.watches),

@@ -48,7 +48,7 @@ pub(super) fn expose(out: &mut Exposition, config: &Config, role: &str, mntr: &M
         "read-only" => "ReadOnlyServer",
         _ => "Follower",
     };
-    let ensemble = config.ensemble.as_ref().filter(|_| role != "standalone");
+    let ensemble = if role == "standalone" { None } else { config.ensemble.as_ref() };
     let labels =
         ensemble.map_or(String::new(), |it| format!("{{replicaId=\"{}\",memberType=\"{member_type}\",}}", it.my_id.0));
     let mut put = |attribute: &str, kind: &str, help: &str, labels: &str, value: f64| {
@@ -57,7 +57,8 @@ pub(super) fn expose(out: &mut Exposition, config: &Config, role: &str, mntr: &M
         }
     };
     let of_server = OF_SERVER.into_iter().map(|(attribute, name)| (attribute, name, "gauge"));
-    for (attribute, name, kind) in of_server.chain(OF_MEMBER.into_iter().filter(|_| ensemble.is_some())) {
+    let of_member: &[_] = if ensemble.is_some() { &OF_MEMBER } else { &[] };
+    for (attribute, name, kind) in of_server.chain(of_member.iter().copied()) {
         if let Some(value) = mntr.get(name).and_then(Value::as_f64) {
             put(attribute, kind, help_text(name), &labels, value);
         }

@@ -137,12 +137,9 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
             let sample: usize = znode.unsorted_children().take(names).map(|it| 4 + it.name().len()).sum();
             let path = if path.is_empty() { "/" } else { &path }.to_owned();
             let bytes = sample * count / names;
-            found.extend((bytes >= LARGE_REPLY_BYTES).then_some(Reply {
-                path,
-                kind: ReplyKind::Children,
-                bytes,
-                client: None,
-            }));
+            if bytes >= LARGE_REPLY_BYTES {
+                found.push(Reply { path, kind: ReplyKind::Children, bytes, client: None });
+            }
         }
         if znode.approximate_descendant_count() >= count + CHILDREN_MIN {
             let large = znode
@@ -162,9 +159,10 @@ fn public_path(tree: &Tree, path: &str) -> String {
     let mut parent = Some(tree.root());
     for name in path.split('/').skip(1) {
         let is_public = |parent: &Znode<'_>| acl::check(parent.acl(), perms::READ, &[]).is_ok();
-        let Some(listed) = parent.filter(is_public).filter(|_| shown.len() + name.len() < PATH_BYTES_MAX) else {
+        let Some(listed) = parent.filter(is_public) else { return shown + "/…" };
+        if shown.len() + name.len() >= PATH_BYTES_MAX {
             return shown + "/…";
-        };
+        }
         shown = format!("{shown}/{name}");
         parent = listed.child(name);
     }

@@ -35,7 +35,7 @@ const PROBLEMS_MAX: usize = 10;
 /// Bytes for events in the notices of all members together.
 const EVENTS_BYTES_MAX: usize = 32 << 10;
 
-/// What a server tells the others of itself. Servers of other releases may leave fields out.
+/// What a server sends the others about itself. Servers of other releases may leave fields out.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
@@ -70,9 +70,11 @@ pub struct MemberStatus {
     /// On a leader.
     pub led: Option<LeaderView>,
     /// Sessions whose clients the server looks for.
+    #[serde(rename = "asked")]
     pub asked: BTreeSet<i64>,
     /// Addresses of its clients that others look for.
-    pub told: BTreeMap<i64, String>,
+    #[serde(rename = "told")]
+    pub client_addresses: BTreeMap<i64, String>,
     /// The watches of those clients.
     pub client_watches: BTreeMap<i64, usize>,
     /// The newest of its journal.
@@ -135,7 +137,9 @@ pub(crate) struct ClientLocation {
 fn parse(notices: BTreeMap<ServerId, Arc<str>>) -> BTreeMap<ServerId, MemberStatus> {
     let status = |text: &str| {
         let mut status: MemberStatus = serde_json::from_str(text).ok()?;
-        status.problems.iter_mut().filter(|it| it.kind == Concern::Other).for_each(Finding::classify_legacy);
+        for problem in status.problems.iter_mut().filter(|it| it.kind == Concern::Other) {
+            problem.classify_legacy();
+        }
         Some(status)
     };
     notices.into_iter().filter_map(|(id, text)| Some((id, status(&text)?))).collect()
@@ -184,10 +188,13 @@ impl Monitor {
         let wanted = others.values().flat_map(|status| status.asked.iter().copied().map(SessionId));
         let wanted: Vec<_> = wanted.take(ADDRESSES_MAX).collect();
         // The other members repeat a lookup that gets no reply.
-        let found = (!wanted.is_empty()).then(|| self.control.clients(move |_| wanted.clone()));
-        for (id, client) in found.into_iter().flatten().flatten() {
-            own.told.insert(id.0, client.address.to_string());
-            own.client_watches.insert(id.0, client.watches);
+        if !wanted.is_empty()
+            && let Ok(clients) = self.control.clients(move |_| wanted.clone())
+        {
+            for (id, client) in clients {
+                own.client_addresses.insert(id.0, client.address.to_string());
+                own.client_watches.insert(id.0, client.watches);
+            }
         }
         let health = self.assess(sample);
         journal.absent(health.absent.into_iter());
@@ -197,7 +204,8 @@ impl Monitor {
         let led_ms =
             sample.order.status.as_ref().and_then(|status| status.leading.as_ref()).map_or(0, |it| it.uptime_ms);
         let is_settled = Duration::from_millis(led_ms) > self.status_delay_max();
-        journal.problems(texts(&own.problems), common.as_deref().filter(|_| is_settled).map(texts));
+        let common_texts = if is_settled { common.as_deref().map(texts) } else { None };
+        journal.problems(texts(&own.problems), common_texts);
         if own.role.is_none() {
             // Others get this only once the server has a leader, and then it is no longer true.
             own.problems.retain(|problem| !matches!(problem.kind, Concern::NotServing | Concern::DataGuard));
@@ -220,8 +228,12 @@ impl Monitor {
         let mut text = json(&news);
         if text.len() > self.gossip.text_bytes_max() {
             // The state of the server matters most.
-            let (problems, remarks, settings, told, client_watches) = Default::default();
-            text = json(&MemberStatus { problems, remarks, settings, told, client_watches, ..news });
+            news.problems.clear();
+            news.remarks.clear();
+            news.settings.clear();
+            news.client_addresses.clear();
+            news.client_watches.clear();
+            text = json(&news);
         }
         self.gossip.publish(ensemble.my_id, wall_ms(), &text);
     }
@@ -314,21 +326,22 @@ impl Monitor {
         Some(LeaderView { present, learners, with_newer_data: order.with_newer_data.iter().map(|id| id.0).collect() })
     }
 
-    /// What the leader knows of the others: from here if this server leads, or from its news.
+    /// What the leader knows of the others: from here if this server leads, or from its status.
     pub(crate) fn known_to_leader(
         &self,
         sample: &Sample,
-        news: &BTreeMap<ServerId, MemberStatus>,
+        statuses: &BTreeMap<ServerId, MemberStatus>,
     ) -> Option<LeaderView> {
         let leader = ServerId(self.telemetry.leader.load(Relaxed));
         self.led(sample).or_else(|| {
             // Without a role, this server follows nobody.
-            sample.total.role.and_then(|_| news.get(&leader)?.led.clone())
+            sample.total.role?;
+            statuses.get(&leader)?.led.clone()
         })
     }
 
-    /// Where the clients of these sessions are connected. Asks the other members for those that are not here.
-    /// Their answers are in later results, a few ticks on. Blocks.
+    /// Where the clients of these sessions are connected. Queries the other members for those that are not here.
+    /// Their replies are in later results, a few ticks on. Blocks.
     pub(crate) fn clients_of(&self, sessions: &[SessionId]) -> Result<BTreeMap<SessionId, ClientLocation>, QueryError> {
         if sessions.is_empty() {
             return Ok(BTreeMap::new());
@@ -343,13 +356,12 @@ impl Monitor {
             .collect();
         let missing: BTreeSet<SessionId> = sessions.iter().filter(|id| !found.contains_key(*id)).copied().collect();
         for (server, news) in self.statuses() {
-            let told = news.told.into_iter().map(|(id, address)| {
-                (
-                    SessionId(id),
-                    ClientLocation { server: Some(server), address, watches: news.client_watches.get(&id).copied() },
-                )
-            });
-            found.extend(told.filter(|(id, _)| missing.contains(id)));
+            for (id, address) in news.client_addresses {
+                if missing.contains(&SessionId(id)) {
+                    let watches = news.client_watches.get(&id).copied();
+                    found.insert(SessionId(id), ClientLocation { server: Some(server), address, watches });
+                }
+            }
         }
         let lookups = &mut *self.lookups.lock();
         for session in missing {
@@ -360,7 +372,7 @@ impl Monitor {
         Ok(found)
     }
 
-    /// The answer to `memb`: the ensemble as one JSON object in one line. Everybody may ask, so it names no
+    /// The reply to `memb`: the ensemble as one JSON object in one line. Everybody may ask, so it names no
     /// directories.
     pub(crate) fn members_text(&self) -> String {
         let mut ensemble = self.ensemble_now();

@@ -419,6 +419,14 @@ impl MetricsSnapshot<'_> {
 
     /// Passes all figures to `sink`, in the order of `mntr`.
     pub fn tell(&self, sink: &mut impl Sink) {
+        self.emit_gauges(sink);
+        self.emit_counters(sink);
+        self.emit_summaries(sink);
+        self.emit_latencies(sink);
+        self.emit_own(sink);
+    }
+
+    fn emit_gauges(&self, sink: &mut impl Sink) {
         let c = self.counters;
         sink.text("version", self.version);
         sink.text("server_state", self.role);
@@ -463,6 +471,10 @@ impl MetricsSnapshot<'_> {
         let (handshakes, exceeded) = self.handshakes;
         sink.gauge("outstanding_tls_handshake", u64::from(handshakes).into());
         sink.counter("tls_handshake_exceeded", exceeded);
+    }
+
+    fn emit_counters(&self, sink: &mut impl Sink) {
+        let c = self.counters;
         sink.counter("unsuccessful_handshake", c.handshakes_failed);
         sink.counter("bytes_received_count", c.received_bytes);
         sink.counter("response_bytes", c.reply_bytes.sum);
@@ -503,13 +515,17 @@ impl MetricsSnapshot<'_> {
         for name in &ABSENT_COUNTERS {
             sink.counter(name, 0);
         }
+    }
+
+    fn emit_summaries(&self, sink: &mut impl Sink) {
+        let c = self.counters;
         sink.summary("node_created_watch_count", &c.created_watches);
         sink.summary("node_deleted_watch_count", &c.deleted_watches);
         sink.summary("node_changed_watch_count", &c.changed_watches);
         sink.summary("node_children_watch_count", &c.children_watches);
-        sink.summary("restore_time", &backups.restore_ms);
+        sink.summary("restore_time", &self.backups.restore_ms);
         let flush_ms = Latency::of_us(&self.log.flush_us);
-        let wait_ms = Latency::of_us(&self.log.wait_us);
+
         sink.median("fsynctime", &flush_ms);
         // The log takes all waiting transactions at once.
         sink.median("sync_process_time", &flush_ms);
@@ -548,6 +564,10 @@ impl MetricsSnapshot<'_> {
         for name in &ABSENT_SUMMARIES {
             sink.summary(name, &Summary::default());
         }
+    }
+
+    fn emit_latencies(&self, sink: &mut impl Sink) {
+        let c = self.counters;
         sink.latency("jvm_pause_time_ms", &self.pauses);
         sink.latency("readlatency", &c.reads);
         sink.latency("updatelatency", &c.writes);
@@ -559,8 +579,8 @@ impl MetricsSnapshot<'_> {
         sink.latency("request_throttle_queue_time_ms", &c.throttle_ms);
         sink.latency("prep_processor_queue_time_ms", &Latency::of_us(&self.log.turns.wait_us));
         sink.latency("propagation_latency", &self.log.propagation);
-        sink.latency("sync_processor_queue_time_ms", &wait_ms);
-        sink.latency("sync_processor_queue_flush_time_ms", &flush_ms);
+        sink.latency("sync_processor_queue_time_ms", &Latency::of_us(&self.log.wait_us));
+        sink.latency("sync_processor_queue_flush_time_ms", &Latency::of_us(&self.log.flush_us));
         let durable_ms = Latency::of_us(&self.log.durable_us);
         let none = Latency::default();
         sink.latency("sync_processor_queue_and_flush_time_ms", &durable_ms);
@@ -570,6 +590,11 @@ impl MetricsSnapshot<'_> {
         for name in &ABSENT_LATENCIES {
             sink.latency(name, &none);
         }
+    }
+
+    /// The metrics that Apache's server does not have.
+    fn emit_own(&self, sink: &mut impl Sink) {
+        let c = self.counters;
         sink.own("serving", u64::from(!matches!(self.role, "" | "read-only")).into());
         tell_health(self.health, sink);
         if let Some(id) = self.server_id {

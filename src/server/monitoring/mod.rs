@@ -130,10 +130,7 @@ impl Monitor {
     ) -> Result<T, QueryError> {
         let sample = self.sample();
         let telemetry = &self.telemetry;
-        let quotas = match sample.error.map_or_else(|| self.control.tree(), Err) {
-            Err(QueryError::Loading) => Quotas::default(),
-            tree => Quotas::of(&tree?),
-        };
+        let quotas = self.quotas(&sample)?;
         let order = &sample.order;
         let total = telemetry.total(shard);
         let queued = |link: &LearnerLinkId| {
@@ -185,6 +182,14 @@ impl Monitor {
         }))
     }
 
+    fn quotas(&self, sample: &Sample) -> Result<Quotas, QueryError> {
+        match sample.error.map_or_else(|| self.control.tree(), Err) {
+            Ok(tree) => Ok(Quotas::of(&tree)),
+            Err(QueryError::Loading) => Ok(Quotas::default()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The seconds left of the certificate that expires first, and its lifetime. A pinned one stays valid.
     fn first_certificate(&self) -> Option<(i64, i64)> {
         let unpinned = self.config.identities().into_iter().filter(|identity| !identity.is_pinned);
@@ -218,7 +223,12 @@ impl Monitor {
         let at_start = self.config.addr_of(kind).map(|addr| addr.port);
         let port = self.config.ensemble.as_ref().map_or(at_start, |ensemble| {
             let me = membership.and_then(|members| members.member(ensemble.my_id)).unwrap_or(ensemble.me());
-            kind.in_line(me).map(|address| address.port).or(at_start.filter(|_| kind.in_line(ensemble.me()).is_none()))
+            match kind.in_line(me) {
+                Some(address) => Some(address.port),
+                // A reconfiguration has removed it.
+                None if kind.in_line(ensemble.me()).is_some() => None,
+                None => at_start,
+            }
         });
         port.map_or(-1, i32::from)
     }

@@ -133,8 +133,13 @@ pub struct Worker {
 impl Replies {
     /// Beyond `callers_max` callers that wait or read, further ones are refused.
     pub fn new(piece_bytes: usize, callers_max: usize) -> Arc<Replies> {
-        let (queues, callers, aside) = Default::default();
-        Arc::new(Replies { piece_bytes, callers_max, queues, callers, aside })
+        Arc::new(Replies {
+            piece_bytes,
+            callers_max,
+            queues: Mutex::default(),
+            callers: Arc::default(),
+            aside: Arc::default(),
+        })
     }
 
     /// Adds a caller to the queue of a command. Does not block. If no thread serves this queue, also returns the
@@ -180,13 +185,19 @@ impl Reply {
 impl Inbox {
     fn add(&mut self, piece: Piece) {
         self.pieces.push_back(piece);
-        self.waker.take().into_iter().for_each(Waker::wake);
+        self.wake();
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
     }
 
     fn fail(&mut self, error: ReplyError) {
         self.pieces.clear();
         self.error = Some(error);
-        self.waker.take().into_iter().for_each(Waker::wake);
+        self.wake();
     }
 }
 
@@ -352,7 +363,7 @@ mod tests {
     const PIECE_BYTES: usize = 64 << 10;
     const LONG_BYTES: usize = 4 * BACKLOG_BYTES_MAX;
 
-    /// Asks for so many bytes. `written` counts those that threads have written.
+    /// Requests so many bytes. `written` counts those that threads have written.
     fn enqueue(replies: &Arc<Replies>, bytes: usize, written: &Arc<AtomicUsize>) -> (Reply, Option<Worker>) {
         let written = Arc::clone(written);
         let job = move |out: &mut dyn Write| {
@@ -367,7 +378,9 @@ mod tests {
 
     fn enqueue_and_start(replies: &Arc<Replies>, bytes: usize) -> Reply {
         let (reply, worker) = enqueue(replies, bytes, &Arc::default());
-        worker.into_iter().for_each(Worker::start);
+        if let Some(worker) = worker {
+            worker.start();
+        }
         reply
     }
 
@@ -393,7 +406,9 @@ mod tests {
         let written = Arc::default();
         let (callers, workers): (Vec<_>, Vec<_>) = (0..3).map(|_| enqueue(&replies, 1024, &written)).unzip();
         assert_eq!(replies.enqueue("stat", |_| Ok(())).err(), Some(ReplyError::TooManyCallers));
-        workers.into_iter().flatten().for_each(Worker::run);
+        for worker in workers.into_iter().flatten() {
+            worker.run();
+        }
         assert_eq!(callers.iter().map(read).collect::<Vec<_>>(), [Ok(1024); 3]);
         assert_eq!(written.load(Relaxed), 1024);
         drop(callers);

@@ -17,7 +17,7 @@ pub(super) fn values(config: &Config, membership: Option<&QuorumVerifier>) -> BT
     let Some((ensemble, membership)) = config.ensemble.as_ref().zip(membership) else { return BTreeMap::new() };
     let voters: Vec<String> = membership.members().filter(|it| it.votes()).map(|it| it.id.to_string()).collect();
     let has_ttl = config.extended_types != ExtendedTypes::Off;
-    let settings = [
+    let mut settings = vec![
         (TICK_TIME, config.tick_time.as_millis().to_string()),
         ("initLimit", ensemble.init_limit.to_string()),
         ("syncLimit", ensemble.sync_limit.to_string()),
@@ -33,9 +33,12 @@ pub(super) fn values(config: &Config, membership: Option<&QuorumVerifier>) -> BT
         ("reconfigEnabled", config.reconfig_enabled.to_string()),
     ];
     // With reconfiguration, the protocol keeps the lists equal.
-    let text = membership.to_string();
-    let weights: Vec<&str> = text.lines().filter(|it| it.starts_with("group.") || it.starts_with("weight.")).collect();
-    let lists = [("The list of voters", voters.join(", ")), ("The list of groups and weights", weights.join(", "))];
-    let lists = lists.into_iter().filter(|_| !config.reconfig_enabled).map(|(key, list)| (key, format!("[{list}]")));
-    settings.into_iter().chain(lists).map(|(key, value)| (key.to_owned(), value)).collect()
+    if !config.reconfig_enabled {
+        let text = membership.to_string();
+        let weights: Vec<&str> =
+            text.lines().filter(|it| it.starts_with("group.") || it.starts_with("weight.")).collect();
+        settings.push(("The list of voters", format!("[{}]", voters.join(", "))));
+        settings.push(("The list of groups and weights", format!("[{}]", weights.join(", "))));
+    }
+    settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }

@@ -130,7 +130,9 @@ impl Monitor {
             writeln!(out, "Session Sets ({})/({}):", expiry.len(), expiry.values().map(Vec::len).sum::<usize>())?;
             for (at, sessions) in expiry {
                 writeln!(out, "{} expire at {}:", sessions.len(), date(at))?;
-                sessions.iter().try_for_each(|session| write_indented(session, out))?;
+                for session in sessions {
+                    write_indented(session, out)?;
+                }
             }
         }
         self.write_ephemerals(&owners, out)?;
@@ -168,7 +170,10 @@ impl Monitor {
             }
             Ok(())
         })?;
-        Ok(owners.try_for_each(|owner| writeln!(out, "{owner}:"))?)
+        for owner in owners {
+            writeln!(out, "{owner}:")?;
+        }
+        Ok(())
     }
 
     /// `wchc`.

@@ -118,6 +118,16 @@ struct TimeBucket {
     all: u64,
 }
 
+/// The sums of a [`TimeBucket`] for one query. Each list has the busiest first.
+struct Totals<'a> {
+    all: Count,
+    /// Each with whether there is activity one level deeper.
+    paths: Vec<(String, (Count, bool))>,
+    /// Each with its sum, the count of its busiest path, and that path.
+    sessions: Vec<(Option<SessionId>, (Count, Count, &'a str))>,
+    addresses: Vec<(String, Count)>,
+}
+
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 struct Count {
     writes: f64,
@@ -546,22 +556,18 @@ impl TimeBucket {
         }
     }
 
-    fn told(
+    /// Sums up the pairs that the query selects. `address` gives the address of a session's client.
+    fn totals(
         &self,
         query: &Query,
-        seconds: usize,
         visible: &impl Fn(&str) -> String,
-        known: &BTreeMap<SessionId, IpAddr>,
-        latest: Vec<Value>,
-    ) -> Map<String, Value> {
+        address: impl Fn(Option<SessionId>) -> String,
+    ) -> Totals<'_> {
         let levels = depth(&query.path) + query.depth;
         let mut all = Count::default();
         let mut paths: BTreeMap<String, (Count, bool)> = BTreeMap::new();
         let mut sessions: BTreeMap<Option<SessionId>, (Count, Count, &str)> = BTreeMap::new();
         let mut addresses: BTreeMap<String, Count> = BTreeMap::new();
-        let address = |session: Option<SessionId>| {
-            session.and_then(|session| known.get(&session)).map_or_else(String::new, IpAddr::to_string)
-        };
         for ((path, session), count) in &self.pairs {
             if !is_below(path, &query.path) || query.session.is_some_and(|wanted| Some(wanted) != *session) {
                 continue;
@@ -589,6 +595,21 @@ impl TimeBucket {
         sessions.sort_by(|a, b| b.1.0.at(query.sort).total_cmp(&a.1.0.at(query.sort)));
         let mut addresses: Vec<_> = addresses.into_iter().collect();
         addresses.sort_by(|a, b| b.1.at(query.sort).total_cmp(&a.1.at(query.sort)));
+        Totals { all, paths, sessions, addresses }
+    }
+
+    fn told(
+        &self,
+        query: &Query,
+        seconds: usize,
+        visible: &impl Fn(&str) -> String,
+        known: &BTreeMap<SessionId, IpAddr>,
+        latest: Vec<Value>,
+    ) -> Map<String, Value> {
+        let address = |session: Option<SessionId>| {
+            session.and_then(|session| known.get(&session)).map_or_else(String::new, IpAddr::to_string)
+        };
+        let Totals { all, paths, sessions, addresses } = self.totals(query, visible, address);
         let row = |key: &str, name: String, count: &Count| {
             let mut row = Map::from_iter([(key.to_owned(), json!(name))]);
             row.append(&mut count.told(seconds));

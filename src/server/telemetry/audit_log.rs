@@ -205,7 +205,9 @@ impl LogFile {
         let make_room = || {
             if old(0).is_file() {
                 let free = (1..OLD_FILES_MAX).find(|number| !old(*number).exists()).unwrap_or(OLD_FILES_MAX);
-                (0..free).rev().try_for_each(|number| fs::rename(old(number), old(number + 1)))?;
+                for number in (0..free).rev() {
+                    fs::rename(old(number), old(number + 1))?;
+                }
             }
             io::Result::Ok(())
         };

@@ -94,7 +94,7 @@ pub struct RoleChange {
 }
 
 impl MetricsHistory {
-    /// Takes in a reading, a second after the last one.
+    /// Adds a reading, a second after the last one.
     pub fn take_in(&self, now: WallMs, reading: Reading) {
         let rows = &mut *self.rows.lock();
         rows.newest = now;
@@ -127,7 +127,7 @@ impl MetricsHistory {
         let rows = self.rows.lock();
         let second = rows.newest.0 / 1000;
         let seconds = rows.seconds.iter().take(seconds).enumerate().map(|(age, row)| (second - age as i64, *row));
-        let minute = rows.minutes.front().filter(|_| rows.has_minute);
+        let minute = if rows.has_minute { rows.minutes.front() } else { None };
         (seconds.collect(), minute.map(|row| ((second - rows.young as i64) / 60, *row)))
     }
 
@@ -247,7 +247,8 @@ mod tests {
         for second in 0..7200 {
             let rows = &mut *history.rows.lock();
             let mut row = Row::default();
-            (row[0], row[4]) = (10.0, if second % 60 == 0 { 50.0 } else { 1.0 });
+            row[0] = 10.0;
+            row[4] = if second % 60 == 0 { 50.0 } else { 1.0 };
             rows.seconds.push_front(row);
             rows.seconds.truncate(SECONDS_MAX);
             if second % 60 == 59 {

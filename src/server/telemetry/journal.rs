@@ -165,11 +165,14 @@ impl Journal {
         let _reading = self.reading.lock();
         self.collect();
         // Before the files, so that no event is missed while it is written.
-        let (mut unwritten, pending, me) = {
-            let recorder = self.recorder.lock();
-            (recorder.unwritten().concat(), recorder.pending_reports(wall_ms()), recorder.me())
-        };
-        unwritten.iter_mut().for_each(&redact);
+        let recorder = self.recorder.lock();
+        let mut unwritten = recorder.unwritten().concat();
+        let pending = recorder.pending_reports(wall_ms());
+        let me = recorder.me();
+        drop(recorder);
+        for event in &mut unwritten {
+            redact(event);
+        }
         let mut found = journal::read(&self.dir, filter, redact);
         found.gaps.extend(unwritten.iter().chain(&pending).filter_map(|event| filter.gap(event)));
         found.events.extend(unwritten.into_iter().filter(|event| filter.matches(event)));

@@ -15,14 +15,14 @@ const PAGED_ABOVE: i32 = 10_000;
 /// The parent of [`FEATURE_FLAGS`].
 const ABOVE_FLAGS: &str = "/keeper";
 
-/// Asks for lists of children, whole or in pages.
+/// Requests lists of children, whole or in pages.
 #[derive(Clone, Copy)]
 pub struct Lists<'a> {
     client: &'a Client,
     in_pages: bool,
 }
 
-/// A list that was asked for.
+/// A list that has been requested.
 pub struct Listing<'a>(ListRequest<'a>);
 
 enum ListRequest<'a> {
@@ -52,7 +52,7 @@ impl<'a> Lists<'a> {
         Lists { client, in_pages }
     }
 
-    /// Asks for the children of a znode, without waiting.
+    /// Requests the children of a znode, without waiting.
     pub fn ask(self, path: &str, watch: bool) -> Result<Listing<'a>, Error> {
         Ok(Listing(if self.in_pages {
             ListRequest::FirstPage { page: page(self.client, path, watch, 0, 0)?, path: path.to_owned(), watch }
@@ -86,7 +86,7 @@ impl Listing<'_> {
             found.extend(names);
             let Some((next, known)) = next else { return Ok((found.into_iter().collect(), stat)) };
             from = next;
-            repeated = last.filter(|_| known > 0);
+            repeated = if known > 0 { last } else { None };
             asked = page(client, &path, watch, from, (known - 1).max(0))?;
         }
     }
@@ -108,7 +108,7 @@ fn has_pages(client: &Client) -> bool {
     flags.wait().is_ok() && above.wait().is_err_and(|error| error.is(code::NO_NODE))
 }
 
-/// Asks for the children from transaction `from` on, without the first `skipped` ones of that transaction.
+/// Requests the children from transaction `from` on, without the first `skipped` ones of that transaction.
 fn page<'a>(
     client: &'a Client,
     path: &str,

@@ -52,7 +52,9 @@ pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
     // Java drops empty parts at the end.
     for entry in text.trim_end_matches(',').split(',') {
         let (acl, complaints) = parse_entry(entry);
-        if let Some(complaint) = complaints.first().filter(|_| !out.is_apaches()) {
+        if !out.is_apaches()
+            && let Some(complaint) = complaints.first()
+        {
             // The rest would be another list than the user has in mind.
             let letters = "The letters are c (create), d (delete), r (read), w (write) and a (set the ACL)";
             return Err(Failure::malformed(match acl {
@@ -64,7 +66,9 @@ pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
             out.tolerate(Failure::malformed(&*complaint))?;
             errors.push(complaint);
         }
-        if let Some(acl) = acl.as_ref().filter(|_| !out.is_apaches()) {
+        if !out.is_apaches()
+            && let Some(acl) = &acl
+        {
             hints::check_digest(acl, &perms_text(acl.perms))?;
         }
         list.extend(acl);

@@ -71,7 +71,10 @@ impl Sink for Silent {
 
 /// The server for the shell's own session, if the command names one.
 pub fn own_server(words: &[String]) -> Option<&String> {
-    words.get(1).filter(|_| words[0] == COMMANDS[0].name)
+    match words {
+        [name, server, ..] if name == COMMANDS[0].name => Some(server),
+        _ => None,
+    }
 }
 
 fn compare(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {

@@ -109,7 +109,10 @@ impl Command {
     }
 
     fn form(&self, is_apaches: bool) -> (&'static str, &'static [Flag]) {
-        self.own.filter(|_| !is_apaches).unwrap_or((self.takes, self.flags))
+        match self.own {
+            Some(own) if !is_apaches => own,
+            _ => (self.takes, self.flags),
+        }
     }
 
     /// The text after invalid arguments.
@@ -130,17 +133,16 @@ impl Command {
     pub fn run(&self, context: &mut Context<'_>, words: &[String]) -> Result<(), Failure> {
         let is_apaches = context.out.is_apaches();
         let flags = self.form(is_apaches).1;
-        let malformed = |text: String| match text.split_once("Exception: ").filter(|_| !is_apaches) {
-            // Without the name of a Java class.
-            Some((_, why)) => Failure::malformed(format!("{why}\n{}", self.misused(false).text)),
-            None => Failure::malformed(text),
+        let malformed = |text: String| match text.split_once("Exception: ") {// Without the name of a Java class.Some((_, why)) if !is_apaches =>Failure::malformed(format!("{why}\n{}", self.misused(false).text)),_ => Failure::malformed(text),
         };
         let mut given = flags::parse(flags, self.choice, words).map_err(malformed)?;
         let (least, most) = self.arguments;
         if given.arguments.len() <= least || given.arguments.len() - 1 > most {
             return Err(self.misused(is_apaches));
         }
-        if let Some(former) = self.former.as_ref().filter(|_| given.arguments.len() > 2) {
+        if let Some(former) = &self.former
+            && given.arguments.len() > 2
+        {
             context.out.note(former.complaint);
             if former.is_watch {
                 let mut words = words.to_vec();

@@ -346,10 +346,7 @@ fn delete_all(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
     let mut progress = own_progress_of(context, root).named("Deleting");
     let mut deleted = 0;
     let result = if batch <= 0 {
-        tree.iter().rev().try_for_each(|path| {
-            progress.at(deleted as u64);
-            context.client.delete(path, -1).map(|()| deleted += 1)
-        })
+        delete_one_by_one(context.client, &tree, &mut progress, &mut deleted)
     } else {
         delete_in_batches(context.client, &tree, batch as usize, &mut progress, &mut deleted)
     };
@@ -397,6 +394,21 @@ fn subtree(client: &Client, root: &str, mut progress: Progress) -> Result<Vec<St
     Ok(tree)
 }
 
+/// Deletes leaves first. Stops at the first error. Counts confirmed deletes.
+fn delete_one_by_one(
+    client: &Client,
+    tree: &[String],
+    progress: &mut Progress,
+    deleted: &mut usize,
+) -> Result<(), Error> {
+    for path in tree.iter().rev() {
+        progress.at(*deleted as u64);
+        client.delete(path, -1)?;
+        *deleted += 1;
+    }
+    Ok(())
+}
+
 /// Deletes leaves first, at most `batch` in one multi. Stops at the first error. Counts confirmed deletes.
 fn delete_in_batches(
     client: &Client,
@@ -417,8 +429,8 @@ fn delete_in_batches(
                 bytes <= BATCH_BYTES_MAX
             };
             let count = rest.iter().rev().take(batch).take_while(fits).count().max(1);
-            let paths;
-            (rest, paths) = rest.split_at(rest.len() - count);
+            let (earlier, paths) = rest.split_at(rest.len() - count);
+            rest = earlier;
             let ops: Vec<Op<'_>> = paths.iter().rev().map(|path| Op::Delete { path }).collect();
             under_way.push_back((paths, client.multi_later(&ops)));
             continue;
@@ -465,13 +477,13 @@ fn sync(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
 
 fn get_ephemerals(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     let prefix = given.arguments.get(1).map_or("/", String::as_str);
-    let paths = match context.client.chroot().filter(|_| !context.out.is_apaches()) {
-        None => context.client.ephemerals(prefix)?,
-        chroot => {
-            path::validate(prefix).map_err(Error::BadPath)?;
-            let paths = context.client.ephemerals(&path::to_server(chroot, prefix))?;
-            paths.iter().filter_map(|found| path::inside(chroot, found)).map(str::to_owned).collect()
-        }
+    let chroot = context.client.chroot();
+    let paths = if chroot.is_none() || context.out.is_apaches() {
+        context.client.ephemerals(prefix)?
+    } else {
+        path::validate(prefix).map_err(Error::BadPath)?;
+        let paths = context.client.ephemerals(&path::to_server(chroot, prefix))?;
+        paths.iter().filter_map(|found| path::inside(chroot, found)).map(str::to_owned).collect()
     };
     context.out.line(format_args!("[{}]", paths.join(", ")));
     context.out.put("ephemerals", paths);

@@ -93,7 +93,8 @@ impl StatsTrack {
         for pair in text.split([',', ';']).filter(|pair| !pair.is_empty()) {
             // A `=` may follow the value. It hides later pairs from old clients.
             let mut parts = pair.split('=');
-            let (Some(key), Some(value)) = (parts.next(), parts.next()) else { return Err(bad()) };
+            let key = parts.next().ok_or_else(bad)?;
+            let value = parts.next().ok_or_else(bad)?;
             let value = if value.is_empty() { -1 } else { value.parse().map_err(|_| bad())? };
             track.0.insert(key.to_owned(), value);
         }

@@ -122,16 +122,19 @@ impl Iterator for Walk<'_> {
         loop {
             let depth = self.levels.len() - 1;
             let level = self.levels.last_mut()?;
-            while let Some(path) = level.paths.get(level.asked.len()).filter(|_| level.asked.len() < AHEAD) {
+            while level.asked.len() < AHEAD
+                && let Some(path) = level.paths.get(level.asked.len())
+            {
                 level.asked.push_back(self.lists.ask(path, false));
             }
-            let (Some(path), Some(listing)) = (level.paths.pop_front(), level.asked.pop_front()) else {
+            let Some(path) = level.paths.pop_front() else {
                 self.levels.pop();
                 if self.levels.is_empty() {
                     return None;
                 }
                 continue;
             };
+            let listing = level.asked.pop_front().expect("the first paths have been requested");
             let is_last = level.paths.is_empty();
             let mut has_sequence = false;
             let stat = match listing.and_then(Listing::wait) {

@@ -78,13 +78,7 @@ pub fn bundle(
     entries.extend(journal(&members, &mut missing, &mut gaps));
     // With --admin, -server is often only its default.
     let named = if options.servers.admin.is_empty() { place.server.as_str() } else { "" };
-    let servers = client_ports(named, &diagnostics);
-    for (server, answers) in servers.iter().zip(in_parallel(&servers, |server| of_words(server, tls))) {
-        match answers {
-            Ok(answers) => entries.extend(answers),
-            Err(error) => missing.push(format!("{server}: {error}")),
-        }
-    }
+    entries.extend(word_entries(&client_ports(named, &diagnostics), tls, &mut missing));
     if entries.is_empty() {
         return Err(Failure::malformed(format!("No server answers.\n{}", missing.join("\n"))));
     }
@@ -93,9 +87,7 @@ pub fn bundle(
         .map(|why| format!("Missing: {}", one_line(why)))
         .chain(gaps.iter().map(events::gap_line))
         .collect();
-    let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
-    let summary = format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), crate::version::line());
-    entries.insert(0, ("summary.txt".to_owned(), summary));
+    entries.insert(0, summary(now, &notes));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
     for note in &notes {
         out.note(note);
@@ -121,6 +113,12 @@ pub fn bundle(
         return Err(Failure::malformed(why).with("Run this on the machine of a server, or add --admin URL".to_owned()));
     }
     Ok(())
+}
+
+fn summary(now: i64, notes: &[String]) -> Entry {
+    let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
+    let text = format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), crate::version::line());
+    ("summary.txt".to_owned(), text)
 }
 
 fn of_member((at, Answer { body, .. }): (usize, &Answer)) -> Vec<Entry> {
@@ -158,12 +156,15 @@ fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) ->
         }
     }
     let all = merge(all);
+    if all.is_empty() {
+        return Vec::new();
+    }
     let lines = |line: fn(&Event) -> String| all.iter().map(|event| line(event) + "\n").collect::<String>();
     let files = [
         ("events.txt", lines(|event| events::line(event, false))),
         ("events.jsonl", lines(|event| event.json().to_string())),
     ];
-    files.into_iter().filter(|_| !all.is_empty()).map(|(name, text)| (name.to_owned(), text)).collect()
+    files.into_iter().map(|(name, text)| (name.to_owned(), text)).collect()
 }
 
 /// The servers of the connection string, and the members without diagnostics whose client port is known.
@@ -173,6 +174,18 @@ fn client_ports(named: &str, diagnostics: &Answers) -> Vec<Server> {
     let named = Address::parse(named).into_iter().flat_map(|address| address.servers);
     let mut seen = BTreeSet::new();
     others.chain(named).filter(|server| seen.insert(server.to_string())).collect()
+}
+
+/// The replies of these servers to [`WORDS`].
+fn word_entries(servers: &[Server], tls: Option<&Arc<ClientConfig>>, missing: &mut Vec<String>) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    for (server, replies) in servers.iter().zip(in_parallel(servers, |server| of_words(server, tls))) {
+        match replies {
+            Ok(replies) => entries.extend(replies),
+            Err(error) => missing.push(format!("{server}: {error}")),
+        }
+    }
+    entries
 }
 
 fn of_words(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Vec<Entry>> {

@@ -58,6 +58,18 @@ struct Options {
     servers: AdminOptions,
 }
 
+/// The events of all journals that could be read.
+#[derive(Default)]
+struct Collected {
+    found: Found,
+    /// For each server without a response, the reason.
+    missing: Vec<String>,
+    /// How many of these only their own machine can reach.
+    out_of_reach: usize,
+    /// Whether a login might reveal more events.
+    may_be_hidden: bool,
+}
+
 pub fn definition() -> clap::Command {
     Options::command()
 }
@@ -72,21 +84,10 @@ pub fn events(
     let options: Options = parse(words)?;
     let chroot = place.chroot()?;
     let filter = options.filter(chroot.as_deref()).map_err(Failure::invalid)?;
-    let (mut found, missing, out_of_reach, may_be_hidden) = if options.dir.is_empty() {
-        let members = Members::find(&options.servers, place, tls)?;
-        let all = members.ask(&command(&filter));
-        if all.answers.is_empty() {
-            return Err(members.failure(&all.missing, "`events --dir` reads a data directory"));
-        }
-        let mut found = found_in(&all.answers);
-        found.events.extend(all.answers.iter().flat_map(|answer| by_own_clock(&members, answer, &filter)));
-        if all.answers.iter().any(|answer| answer.body["is_user_unknown"] == true) {
-            found.warnings.push("The login has no effect: no ACL has its user.".to_owned());
-        }
-        let may_be_hidden = filter.path.is_some() && members.connector.login.is_none();
-        (found, all.all_missing(), all.out_of_reach.len(), may_be_hidden)
+    let Collected { mut found, missing, out_of_reach, may_be_hidden } = if options.dir.is_empty() {
+        collect_from_members(&Members::find(&options.servers, place, tls)?, &filter)?
     } else {
-        (read(&options.dir, &filter)?, Vec::new(), 0, false)
+        Collected { found: read(&options.dir, &filter)?, ..Collected::default() }
     };
     let (mut events, is_cut) = filter.finish(found.events);
     if let Some(chroot) = &chroot {
@@ -137,6 +138,20 @@ pub fn events(
     }
 }
 
+fn collect_from_members(members: &Members, filter: &Filter) -> Result<Collected, Failure> {
+    let all = members.ask(&command(filter));
+    if all.answers.is_empty() {
+        return Err(members.failure(&all.missing, "`events --dir` reads a data directory"));
+    }
+    let mut found = found_in(&all.answers);
+    found.events.extend(all.answers.iter().flat_map(|answer| by_own_clock(members, answer, filter)));
+    if all.answers.iter().any(|answer| answer.body["is_user_unknown"] == true) {
+        found.warnings.push("The login has no effect: no ACL has its user.".to_owned());
+    }
+    let may_be_hidden = filter.path.is_some() && members.connector.login.is_none();
+    Ok(Collected { found, missing: all.all_missing(), out_of_reach: all.out_of_reach.len(), may_be_hidden })
+}
+
 /// Rewrites an event as a client with this chroot sees it. Returns false if it is only about znodes outside the chroot.
 fn confine(event: &mut Event, chroot: &str) -> bool {
     let is_subtree = matches!(event.kind, Kind::Deleted | Kind::DeletedBelow) && event.count > 1;
@@ -150,9 +165,12 @@ fn confine(event: &mut Event, chroot: &str) -> bool {
                 Some(path.to_owned())
             }
             None if may_be_inside => Some(above_chroot(&znode.path)),
-            None => subtree_to_client(Some(chroot), &znode.path).filter(|_| is_subtree),
+            None if is_subtree => subtree_to_client(Some(chroot), &znode.path),
+            None => None,
         };
-        path.map(|path| znode.path = path).is_some()
+        let Some(path) = path else { return false };
+        znode.path = path;
+        true
     });
     if event.kind.ends_session() {
         event.count = event.count.saturating_sub((named - event.znodes.len()) as u64);

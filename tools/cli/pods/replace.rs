@@ -80,7 +80,9 @@ pub fn run(api: &Api, set: &str, port: u16, keeper: Option<&Value>) -> Result<()
                 let role = if pod.leads { ", which leads" } else { "" };
                 println!("replacing {set}-{}{role}", pod.number);
                 let path = api.pod(&format!("{set}-{}", pod.number));
-                if let Some(keeper) = keeper.filter(|_| pod.is_running && pod.ends_at_once)
+                if pod.is_running
+                    && pod.ends_at_once
+                    && let Some(keeper) = keeper
                     && let Err(error) = keep_address(api, &path, keeper)
                 {
                     println!("some clients may wait for {set}-{} after its end: {error}", pod.number);

@@ -223,7 +223,9 @@ impl Activity {
     pub fn json(&self, column: Column) -> Value {
         let row = |key: &str, name: &String, rates: &Rates| {
             let mut row = json!({key: name});
-            if let (Value::Object(row), Value::Object(mut rates)) = (&mut row, rates.json()) {
+            if let Value::Object(row) = &mut row
+                && let Value::Object(mut rates) = rates.json()
+            {
                 row.append(&mut rates);
             }
             row

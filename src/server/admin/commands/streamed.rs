@@ -15,7 +15,7 @@ use crate::admin::http::{Content, HttpResponse, Stream};
 use crate::admin::json::Writer;
 use crate::control::watches::WatchOrder;
 use crate::monitoring::Monitor;
-use crate::monitoring::replies::{ReplyError, Worker};
+use crate::monitoring::replies::ReplyError;
 use crate::monitoring::words::{remote, wall_time};
 
 /// A reply up to this size has a `Content-Length`. A longer one is sent in chunks of this size.
@@ -93,7 +93,9 @@ impl Routes {
         };
         match self.replies.enqueue(name, job) {
             Ok((reply, worker)) => {
-                worker.into_iter().for_each(Worker::start);
+                if let Some(worker) = worker {
+                    worker.start();
+                }
                 let content = Content::Stream(Stream { reply, name, failure });
                 HttpResponse { status: 200, content_type: JSON, headers: Vec::new(), content }
             }
@@ -142,7 +144,10 @@ impl<'a, 'b> Lists<'a, 'b> {
 }
 
 fn write_fields(fields: &Map<String, Value>, json: &mut Writer<'_>) -> Result<(), ReplyError> {
-    Ok(fields.iter().try_for_each(|(key, value)| json.field(key, value))?)
+    for (key, value) in fields {
+        json.field(key, value)?;
+    }
+    Ok(())
 }
 
 fn write_connections(

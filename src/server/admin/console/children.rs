@@ -49,6 +49,11 @@ impl Order {
     }
 }
 
+fn number(asked: &Request, key: &str, default: usize) -> Result<usize, Refusal> {
+    let number = parameter(asked, key).map_or(Ok(default), str::parse);
+    number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
+}
+
 impl Console {
     /// A page of the children that have `filter` in their names. In the order of names: the first ones, those behind
     /// the name `after`, those before the name `before`, or those around a name. In another order (`sort`): those from
@@ -56,15 +61,11 @@ impl Console {
     pub(super) fn told_children(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
         viewer.check_enough()?;
         let path = path_of(asked)?;
-        let number = |key: &str, usual: usize| {
-            let number = parameter(asked, key).map_or(Ok(usual), str::parse);
-            number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
-        };
-        let count = number("count", PAGE)?.clamp(1, PAGE_MAX);
+        let count = number(asked, "count", PAGE)?.clamp(1, PAGE_MAX);
         let order = Order::of(asked)?;
         let by_name = order == Order::Name;
-        let skipped = if by_name { 0 } else { number("from", 0)? };
-        let name = |key: &str| parameter(asked, key).filter(|_| by_name).map(str::as_bytes);
+        let skipped = if by_name { 0 } else { number(asked, "from", 0)? };
+        let name = |key: &str| if by_name { parameter(asked, key).map(str::as_bytes) } else { None };
         let [after, before, around] = ["after", "before", "around"].map(name);
         let border = after.or(before).or(around).unwrap_or_default();
         let filter = Needle::new(parameter(asked, "filter").unwrap_or_default());

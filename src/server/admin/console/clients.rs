@@ -133,7 +133,8 @@ impl Console {
         let clients = self.monitor.clients_of(&elsewhere.collect::<Vec<_>>())?;
         let json = |row: &&Row| {
             let mut json = row.json();
-            if let Some(client) = clients.get(&row.session).filter(|_| row.connection.is_none())
+            if row.connection.is_none()
+                && let Some(client) = clients.get(&row.session)
                 && let Some(server) = client.server
             {
                 json["address"] = client.address.as_str().into();

@@ -142,6 +142,46 @@ impl From<StorageError> for SearchFailure {
     }
 }
 
+/// Ends a search that takes too much time or memory.
+struct SearchLimit {
+    began: Timer,
+    records: usize,
+}
+
+impl SearchLimit {
+    /// To be called after each record.
+    fn check(&mut self, subtree: &Subtree<'_>) -> Result<(), SearchFailure> {
+        self.records += 1;
+        if subtree.is_too_large() {
+            Err(SearchFailure::TooLarge)
+        } else if self.records.is_multiple_of(RECORDS_PER_CLOCK_CHECK) && self.began.elapsed() > SEARCH_TIME {
+            Err(SearchFailure::Late)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+fn load_snapshot(subtree: &mut Subtree<'_>, file: &SnapshotFile, limit: &mut SearchLimit) -> Result<(), SearchFailure> {
+    let mut reader = SnapshotReader::open(&file.path)?;
+    while let Some(znode) = reader.read()? {
+        if subtree.has(&znode.path) {
+            // Whether or not the server had extended types.
+            let kind = match znode.meta.owner.kind(ExtendedTypes::On) {
+                OwnerKind::None => CreateKind::Plain { ephemeral: false },
+                OwnerKind::Container => CreateKind::Container,
+                OwnerKind::Ttl(ms) => CreateKind::Ttl(ms),
+                OwnerKind::Session(_) => continue,
+            };
+            // As in recovery, an ACL that the snapshot lacks permits nothing.
+            let acl = znode.acl.unwrap_or_else(|| AclList::new(vec![Acl { perms: 0, id: Id::new("world", "anyone") }]));
+            subtree.put(&znode.path, SavedZnode { data: znode.data, acl, kind, counter: znode.meta.cversion });
+        }
+        limit.check(subtree)?;
+    }
+    Ok(())
+}
+
 /// Reads the log from this snapshot up to `until`, and returns the last run that deleted the znode.
 fn deleted_since(
     snapshot: Option<&SnapshotFile>,
@@ -151,40 +191,9 @@ fn deleted_since(
     began: Timer,
 ) -> Result<Option<DeleteSequence>, SearchFailure> {
     let mut subtree = Subtree::new(path);
-    let mut records = 0;
-    let mut look = move |subtree: &Subtree<'_>| {
-        records += 1;
-        if subtree.is_too_large() {
-            Err(SearchFailure::TooLarge)
-        } else if records % RECORDS_PER_CLOCK_CHECK == 0 && began.elapsed() > SEARCH_TIME {
-            Err(SearchFailure::Late)
-        } else {
-            Ok(())
-        }
-    };
+    let mut limit = SearchLimit { began, records: 0 };
     if let Some(snapshot) = snapshot {
-        let mut reader = SnapshotReader::open(&snapshot.path)?;
-        loop {
-            match reader.read()? {
-                Some(znode) if subtree.has(&znode.path) => {
-                    // Whether or not the server had extended types.
-                    let kind = match znode.meta.owner.kind(ExtendedTypes::On) {
-                        OwnerKind::None => CreateKind::Plain { ephemeral: false },
-                        OwnerKind::Container => CreateKind::Container,
-                        OwnerKind::Ttl(ms) => CreateKind::Ttl(ms),
-                        OwnerKind::Session(_) => continue,
-                    };
-                    // As in recovery, an ACL that the snapshot lacks permits nothing.
-                    let nobody = || AclList::new(vec![Acl { perms: 0, id: Id::new("world", "anyone") }]);
-                    let acl = znode.acl.unwrap_or_else(nobody);
-                    let counter = znode.meta.cversion;
-                    subtree.put(&znode.path, SavedZnode { data: znode.data, acl, kind, counter });
-                }
-                Some(_) => {}
-                None => break,
-            }
-            look(&subtree)?;
-        }
+        load_snapshot(&mut subtree, snapshot, &mut limit)?;
     }
     let from = snapshot.map_or(Zxid::ZERO, |snapshot| snapshot.zxid);
     let files = segments::list(log_dir)?;
@@ -213,7 +222,7 @@ fn deleted_since(
             {
                 subtree.apply(&logged.header, &logged.txn);
             }
-            look(&subtree)?;
+            limit.check(&subtree)?;
         }
         // The server writes the log without the page cache.
         reader.evict_from_page_cache();

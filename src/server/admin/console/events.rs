@@ -163,9 +163,10 @@ fn filter_of(asked: &Request) -> Result<Filter, Refusal> {
         // Programs send any number of ms. The page sends what a person has typed, and names the zone.
         let parse = |text: &str| match time::parse_end(text, &now, start) {
             Ok(moment) => Ok(pick(&moment)),
-            Err(error) => {
-                text.parse().ok().filter(|_| offset.is_none()).ok_or_else(|| Refusal::bad(format!("{key}: {error}")))
-            }
+            Err(error) => match text.parse() {
+                Ok(ms) if offset.is_none() => Ok(ms),
+                _ => Err(Refusal::bad(format!("{key}: {error}"))),
+            },
         };
         parameter(asked, key).map(parse).transpose()
     };

@@ -184,9 +184,12 @@ impl Console {
     }
 
     fn add_login(&self, viewer: &mut Viewer, shown: Option<Vec<u8>>) {
-        let Some(shown) = shown.filter(|_| self.config.digest_auth_enabled) else { return };
-        viewer.ids.extend(self.config.client_auth.digest_identities(&shown));
-        viewer.logins.push(shown);
+        if self.config.digest_auth_enabled
+            && let Some(shown) = shown
+        {
+            viewer.ids.extend(self.config.client_auth.digest_identities(&shown));
+            viewer.logins.push(shown);
+        }
     }
 }
 

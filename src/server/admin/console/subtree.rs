@@ -109,6 +109,39 @@ struct SubtreeCopy {
     ephemerals: usize,
 }
 
+impl SubtreeCopy {
+    /// Refuses to copy or move ephemerals.
+    fn check(&self, path: &str, moves: bool) -> Result<(), Refusal> {
+        let SubtreeCopy { znodes, ephemerals } = self;
+        if znodes.is_empty() {
+            return Err(Refusal(409, format!("{path} is ephemeral: it belongs to the session that has created it.")));
+        }
+        if moves && *ephemerals > 0 {
+            let why = format!(
+                "Clients have ephemeral znodes below {path} ({ephemerals}), which cannot move. Stop these clients, or make a copy."
+            );
+            return Err(Refusal(409, why));
+        }
+        Ok(())
+    }
+}
+
+fn check_destination(tree: &Tree, path: &str, to: &str, moves: bool) -> Result<(), Refusal> {
+    if !to.starts_with('/') || to.len() < 2 {
+        return Err(Refusal::bad("The new path must begin with / and have a name."));
+    }
+    if path == "/" || is_within(path, RESERVED) {
+        return Err(Refusal::bad(format!("{path} belongs to the server. Choose a znode below it.")));
+    }
+    if tree.get(to).is_some() {
+        return Err(Refusal(409, format!("{to} exists already. Choose another path.")));
+    }
+    if moves && is_within(to, path) {
+        return Err(Refusal::bad(format!("{path} cannot move below itself.")));
+    }
+    Ok(())
+}
+
 /// Calls `visit` for a znode and all below it, each with its path below the first, parents first and by name. Leaves
 /// out ephemerals, and below the root the znodes of the server. Returns the number of ephemerals.
 fn each_below(
@@ -163,7 +196,7 @@ fn too_large(path: &str) -> Refusal {
     Refusal(413, why)
 }
 
-fn found(viewer: &Viewer, path: &str, znode: Znode<'_>) -> Result<SubtreeCopy, Refusal> {
+fn read_subtree(viewer: &Viewer, path: &str, znode: Znode<'_>) -> Result<SubtreeCopy, Refusal> {
     let mut znodes = BTreeMap::new();
     let mut bytes = 0;
     let ephemerals = each_below(viewer, path, znode, |below, znode| {
@@ -289,33 +322,17 @@ impl Console {
         moves: bool,
     ) -> ApiResult {
         let to = parameter(asked, "to").unwrap_or_default();
-        if !to.starts_with('/') || to.len() < 2 {
-            return Err(Refusal::bad("The new path must begin with / and have a name."));
-        }
-        if path == "/" || is_within(path, RESERVED) {
-            return Err(Refusal::bad(format!("{path} belongs to the server. Choose a znode below it.")));
-        }
-        if tree.get(to).is_some() {
-            return Err(Refusal(409, format!("{to} exists already. Choose another path.")));
-        }
-        if moves && is_within(to, path) {
-            return Err(Refusal::bad(format!("{path} cannot move below itself.")));
-        }
-        let SubtreeCopy { znodes, ephemerals } = found(viewer, path, znodes::find(tree, path)?)?;
-        if znodes.is_empty() {
-            return Err(Refusal(409, format!("{path} is ephemeral: it belongs to the session that has created it.")));
-        }
-        if moves && ephemerals > 0 {
-            let why = format!(
-                "Clients have ephemeral znodes below {path} ({ephemerals}), which cannot move. Stop these clients, or make a copy."
-            );
-            return Err(Refusal(409, why));
-        }
+        check_destination(tree, path, to, moves)?;
+        let copy = read_subtree(viewer, path, znodes::find(tree, path)?)?;
+        copy.check(path, moves)?;
+        let SubtreeCopy { znodes, ephemerals } = copy;
         let parent = to.rsplit_once('/').map_or("", |(parent, _)| parent);
         let missing = format!("{parent} does not exist. Create it first.");
         let mut deletes = Vec::new();
-        for (below, (_, version)) in znodes.iter().rev().filter(|_| moves) {
-            put_delete(&mut deletes, &format!("{path}{below}"), *version);
+        if moves {
+            for (below, (_, version)) in znodes.iter().rev() {
+                put_delete(&mut deletes, &format!("{path}{below}"), *version);
+            }
         }
         let mut whole = deletes.clone();
         for (below, (saved, _)) in &znodes {
@@ -333,10 +350,8 @@ impl Console {
             match self.control.write(asked.client.ip, viewer.logins(), &whole) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => reply.zxid,
                 Ok(reply) if changed(reply.err) => {
-                    return Err(Refusal(
-                        409,
-                        format!("Another client has just changed {path}. Nothing has moved. Try again."),
-                    ));
+                    let why = format!("Another client has just changed {path}. Nothing has moved. Try again.");
+                    return Err(Refusal(409, why));
                 }
                 failed => {
                     let failed = PartialCreate { code: failed.ok().map(|reply| reply.err), created: 0 };

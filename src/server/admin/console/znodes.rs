@@ -43,6 +43,24 @@ impl Needle {
     }
 }
 
+/// What a search looks for.
+enum SearchTarget {
+    Names(SearchPattern),
+    Data(Needle),
+}
+
+impl SearchTarget {
+    fn of(asked: &Request) -> Result<SearchTarget, Refusal> {
+        let text = parameter(asked, "text").filter(|text| !text.is_empty());
+        let text = text.ok_or_else(|| Refusal::bad("text is missing"))?;
+        match parameter(asked, "in") {
+            None | Some("names") => Ok(SearchTarget::Names(SearchPattern::new(text))),
+            Some("data") => Ok(SearchTarget::Data(Needle::new(text))),
+            Some(_) => Err(Refusal::bad("in must be names or data")),
+        }
+    }
+}
+
 /// What a search looks for in names and paths, in any case.
 enum SearchPattern {
     /// A part of the name.
@@ -61,10 +79,14 @@ impl SearchPattern {
             _ => format!("/**/{text}"),
         };
         // A text that is not a valid pattern, such as a single `[`, is searched for in the names.
-        match Pattern::new(&whole).ok().filter(|_| text.contains(['*', '?', '['])) {
-            Some(pattern) => SearchPattern::Pattern(Box::new(pattern), has_slash),
-            None if has_slash => SearchPattern::Path(Needle::new(text)),
-            None => SearchPattern::Name(Needle::new(text)),
+        if text.contains(['*', '?', '['])
+            && let Ok(pattern) = Pattern::new(&whole)
+        {
+            SearchPattern::Pattern(Box::new(pattern), has_slash)
+        } else if has_slash {
+            SearchPattern::Path(Needle::new(text))
+        } else {
+            SearchPattern::Name(Needle::new(text))
         }
     }
 
@@ -183,15 +205,7 @@ impl Console {
     pub(super) fn told_search(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
         viewer.check_enough()?;
         let below = path_of(asked)?;
-        let text =
-            parameter(asked, "text").filter(|text| !text.is_empty()).ok_or_else(|| Refusal::bad("text is missing"))?;
-        let in_data = match parameter(asked, "in") {
-            None | Some("names") => false,
-            Some("data") => true,
-            Some(_) => return Err(Refusal::bad("in must be names or data")),
-        };
-        let needle = Needle::new(text);
-        let wanted = SearchPattern::new(text);
+        let target = SearchTarget::of(asked)?;
         let tree = self.tree()?;
         let start = find(&tree, below)?;
         if !viewer.may_read(start) {
@@ -218,27 +232,15 @@ impl Console {
             }
             path.push('/');
             path.push_str(&String::from_utf8_lossy(child.name()));
-            let may_read = viewer.may_read(child);
-            let place = match in_data {
-                true if may_read => child.data().and_then(|data| needle.find(data)),
-                true => None,
-                false => wanted.matches(&path, child.name()).then_some(0),
-            };
-            if let Some(place) = place {
-                let mut row = object(self.row(viewer, &path, child));
-                if in_data {
-                    let data = child.data().unwrap_or_default();
-                    let end = data.len().min(place + needle.0.len() + AROUND_BYTES);
-                    let around = &data[place.saturating_sub(AROUND_BYTES)..end];
-                    row.insert("around".into(), json!(String::from_utf8_lossy(around)));
-                }
+
+            if let Some(row) = self.search_row(viewer, &target, &path, child) {
                 found.push(row);
                 if found.len() == FOUND_MAX {
                     ended_by = json!("finds");
                     break;
                 }
             }
-            if !may_read {
+            if !viewer.may_read(child) {
                 hidden += 1;
             } else if child.child_count() > 0 {
                 let length = path.len();
@@ -255,6 +257,22 @@ impl Console {
             "ended_by": ended_by,
             "found": found,
         })))
+    }
+
+    /// The row of a znode, if it matches.
+    fn search_row(&self, viewer: &Viewer, target: &SearchTarget, path: &str, znode: Znode<'_>) -> Option<Value> {
+        match target {
+            SearchTarget::Names(pattern) => pattern.matches(path, znode.name()).then(|| self.row(viewer, path, znode)),
+            SearchTarget::Data(_) if !viewer.may_read(znode) => None,
+            SearchTarget::Data(needle) => {
+                let data = znode.data()?;
+                let at = needle.find(data)?;
+                let end = data.len().min(at + needle.0.len() + AROUND_BYTES);
+                let mut row = self.row(viewer, path, znode);
+                row["around"] = json!(String::from_utf8_lossy(&data[at.saturating_sub(AROUND_BYTES)..end]));
+                Some(row)
+            }
+        }
     }
 
     /// The figures of a znode in a list. They are part of its `Stat`, which needs the permission to read.

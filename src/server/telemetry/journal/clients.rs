@@ -76,7 +76,10 @@ impl Clients {
 
     /// Adds what is known of the client to the end of a session. Returns the client's last server.
     pub fn complete(&self, event: &mut Event) -> Option<Option<i64>> {
-        let session = event.session.as_ref().filter(|_| event.kind.ends_session())?;
+        if !event.kind.ends_session() {
+            return None;
+        }
+        let session = event.session.as_ref()?;
         let Some(known) = self.open.get(session) else {
             event.timeout_ms = self.ended.iter().rfind(|(ended, _)| ended == session)?.1;
             return None;
@@ -197,7 +200,9 @@ fn identity(ids: &[Id]) -> Option<String> {
         (scheme, _) => Some(format!("{scheme}:{}", id.id)),
     };
     let mut names: Vec<String> = ids.iter().filter_map(named).collect();
-    names.extend(ids.iter().any(|id| id.scheme == "super").then(|| "as super user".to_owned()));
+    if ids.iter().any(|id| id.scheme == "super") {
+        names.push("as super user".to_owned());
+    }
     (!names.is_empty()).then(|| cut(&names.join(" ")))
 }
 

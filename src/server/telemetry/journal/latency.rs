@@ -58,7 +58,7 @@ impl Delays {
         let needs_leader = request.op.is_write() || request.op == OpCode::Sync;
         let stalls: Vec<Span> = self.stalls.iter().copied().filter(|span| span.overlaps(whole)).collect();
         let flushes = self.flushes.iter().filter(|(span, first)| *first <= request.zxid && span.overlaps(whole));
-        let flushes: Vec<Span> = flushes.map(|(span, _)| *span).filter(|_| needs_leader).collect();
+        let flushes: Vec<Span> = if needs_leader { flushes.map(|(span, _)| *span).collect() } else { Vec::new() };
         let local_until = match request.accepted {
             _ if is_standalone || !needs_leader => whole.end,
             Some(accepted) if self.leads_since.is_some_and(|since| since <= whole.begin) => accepted.0,
@@ -70,11 +70,11 @@ impl Delays {
         let mut spent = TimeSpent::default();
         for piece in cuts.windows(2).map(|pair| Span { begin: pair[0], end: pair[1] }) {
             let is_in = |spans: &[Span]| spans.iter().any(|span| span.overlaps(piece));
-            *match (is_in(&stalls), is_in(&flushes)) {
-                (false, true) => &mut spent.disk,
-                (false, false) if piece.end > local_until => &mut spent.quorum,
-                _ => &mut spent.queue,
-            } += piece.ms();
+            match (is_in(&stalls), is_in(&flushes)) {
+                (false, true) => spent.disk += piece.ms(),
+                (false, false) if piece.end > local_until => spent.quorum += piece.ms(),
+                _ => spent.queue += piece.ms(),
+            }
         }
         spent
     }

@@ -38,7 +38,10 @@ impl RateLimit {
 
     /// Any of these events may have been an incident.
     pub fn count_dropped(&mut self, queue: &'static str, count: u64) {
-        for dropped in self.dropped.iter_mut().filter(|_| count > 0) {
+        if count == 0 {
+            return;
+        }
+        for dropped in &mut self.dropped {
             *dropped.entry(Source::Queue(queue)).or_default() += count;
         }
     }

@@ -56,7 +56,7 @@ pub struct Recorder {
     news: [VecDeque<Event>; 2],
     /// How long an event is offered: a notice needs up to two ticks to reach every member.
     news_ms: i64,
-    /// When the server last had no leader, so that nobody got its news.
+    /// When the server last had no leader, so that nobody got its events.
     isolated_at: i64,
     /// The events in the last notice of each member.
     copied: BTreeMap<i64, BTreeSet<(i64, u64)>>,

@@ -82,8 +82,12 @@ fn parse<const WITH_ACL: bool>(text: &str) -> Result<(String, Vec<Node>), String
         return Err(format!("it does not say \"format\": \"{FORMAT}\", \"version\": {VERSION}"));
     }
     let mut faults: Vec<String> = unknown.keys().map(|name| format!("the field {name:?} is unknown")).collect();
-    faults.extend((!path.is_string()).then(|| "there is no path".to_owned()));
-    faults.extend(znodes.is_none().then(|| "there are no znodes".to_owned()));
+    if !path.is_string() {
+        faults.push("there is no path".to_owned());
+    }
+    if znodes.is_none() {
+        faults.push("there are no znodes".to_owned());
+    }
     let mut nodes = Vec::new();
     let mut seen = BTreeSet::new();
     for (Checked(node), number) in znodes.into_iter().flatten().zip(1..) {
@@ -163,7 +167,9 @@ impl Node {
                 faults.extend(node.set(name, value).err());
             }
         }
-        faults.extend((!names.contains("path")).then(|| "there is no path".to_owned()));
+        if !names.contains("path") {
+            faults.push("there is no path".to_owned());
+        }
         if faults.is_empty() { Ok(node) } else { Err(faults) }
     }
 

@@ -130,7 +130,9 @@ fn targets<'a>(client: &Client, root: &str, nodes: &'a [Node], given: &ParsedArg
         Some(_) => !everybody_may(&znode.final_acl, perms::CREATE | perms::DELETE),
         None => parents.contains(znode.node.path.as_str()) && !everybody_may(&znode.final_acl, perms::CREATE),
     };
-    if let Some(own) = znodes.iter().any(is_narrow).then(|| own_entry(client)).flatten() {
+    if znodes.iter().any(is_narrow)
+        && let Some(own) = own_entry(client)
+    {
         for znode in znodes.iter_mut().filter(|znode| is_narrow(znode)) {
             znode.first_acl = Some(znode.final_acl.iter().chain([&own]).cloned().collect());
         }
@@ -337,8 +339,9 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
         client.create_later(&znode.path, znode.node.data(), znode.acl(), *mode, *ttl_ms)
     };
     let mut replies = ask_all(znodes.iter().filter(|znode| !znode.keeps_acl()), create);
-    let outcomes =
-        znodes.iter().map(|znode| match (!znode.keeps_acl()).then(|| replies.next()).flatten().transpose() {
+    let outcomes = znodes.iter().map(|znode| {
+        let reply = if znode.keeps_acl() { None } else { replies.next() };
+        match reply.transpose() {
             Ok(None) => Ok(ImportOutcome::Set),
             Ok(Some(_)) => Ok(ImportOutcome::Created),
             Err(error) if error.is(code::NODE_EXISTS) => Ok(ImportOutcome::Set),
@@ -347,7 +350,8 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
                 Ok(ImportOutcome::Set)
             }
             Err(error) => Err(error),
-        });
+        }
+    });
     let mut outcomes: Vec<_> = outcomes.collect();
     let there: Vec<usize> = (0..znodes.len()).filter(|at| matches!(outcomes[*at], Ok(ImportOutcome::Set))).collect();
     let set_data = |znode: &Target<'_>| client.set_data_later(&znode.path, znode.node.data(), -1);
@@ -366,7 +370,11 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
     // Who may not set the data leaves the ACL as it is.
     let (with_data, mut set): (Vec<usize>, Vec<usize>) = there.iter().partition(|at| znodes[**at].node.data.is_some());
     let replies: Vec<_> = ask_all(with_data.iter().map(|at| &znodes[*at]), set_data).collect();
-    set.extend(with_data.into_iter().zip(replies).filter_map(|(at, reply)| note(at, reply).then_some(at)));
+    for (at, reply) in with_data.into_iter().zip(replies) {
+        if note(at, reply) {
+            set.push(at);
+        }
+    }
     set.retain(|at| znodes[*at].node.acl.is_some());
     let acls: Vec<_> = ask_all(set.iter().map(|at| &znodes[*at]), set_acl).collect();
     for (at, acl) in set.into_iter().zip(acls) {
