@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::generate;
 
-/// Reads the arguments of this process, or ends it. If the first word is no command, `tip` may tell what to write in
+/// Reads the arguments of this process, or ends it. If the first word is no command, `tip` may suggest what to write in
 /// its place.
 pub fn parse<T: Parser>(tip: impl Fn(&str) -> Option<String>) -> T {
     parse_from(std::env::args_os(), tip)

@@ -16,7 +16,7 @@ pub fn option() -> Arg {
     option.exclusive(true).help("Print the completion script for a shell, or the manual page")
 }
 
-/// If the first argument of this process is `--generate`, prints what it asks for and ends the process.
+/// If the first argument of this process is `--generate`, prints what it names and ends the process.
 pub fn run_if_requested(definition: impl FnOnce() -> Command) {
     let is_option = |word: OsString| word.to_string_lossy().split('=').next() == Some("--generate");
     if !std::env::args_os().nth(1).is_some_and(is_option) {

@@ -54,7 +54,7 @@ pub struct AdminOptions {
 /// The AdminServers of an ensemble.
 pub struct Members {
     pub connector: Connector,
-    /// Those that are asked first. Their answers name the others.
+    /// Those that are queried first. Their responses name the others.
     pub known: Vec<Endpoint>,
     /// Whether no server has named them, so that they are at the usual port.
     are_guessed: bool,
@@ -63,34 +63,34 @@ pub struct Members {
 }
 
 #[derive(Default)]
-pub struct Answers {
+pub struct Responses {
     /// One of each server.
-    pub answers: Vec<Answer>,
-    /// For each server without an answer, the reason.
+    pub responses: Vec<Response>,
+    /// For each server without a response, the reason.
     pub missing: Vec<String>,
-    /// Members on other machines without an answer, each with the reason, while this machine's has answered only
+    /// Members on other machines without a response, each with the reason, while this machine's has answered only
     /// on loopback. With `admin.serverAddress=127.0.0.1` that is no fault.
     pub out_of_reach: Vec<String>,
 }
 
-pub struct Answer {
+pub struct Response {
     pub from: Endpoint,
     pub body: Value,
-    /// How far the server's clock is ahead of this machine's at least. 0 if the answer has no time.
+    /// How far the server's clock is ahead of this machine's at least. 0 if the response has no time.
     pub clock_ahead_ms: i64,
 }
 
 impl Members {
     pub fn find(
         options: &AdminOptions,
-        place: &GlobalOptions,
+        global: &GlobalOptions,
         tls: Option<&Arc<ClientConfig>>,
     ) -> Result<Members, Failure> {
         let mut known: Vec<Endpoint> = options.admin.iter().map(|url| Endpoint::new(url)).collect();
         let mut are_guessed = false;
         let mut refusals = Vec::new();
         if known.is_empty() {
-            let servers = Address::parse(&place.server).map_err(Failure::invalid)?.servers;
+            let servers = Address::parse(&global.server).map_err(Failure::invalid)?.servers;
             known = discovery::named(&servers, tls).unwrap_or_else(|closed| {
                 are_guessed = true;
                 refusals = closed;
@@ -99,9 +99,9 @@ impl Members {
         }
         known.sort();
         known.dedup();
-        let login_file = options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path);
+        let login_file = options.login_file.as_ref().or(global.login_file.as_ref()).map(PathBuf::as_path);
         let connector =
-            Connector::new(login_file, place.authorities.as_deref(), place.certificate.as_deref(), READ_TIMEOUT);
+            Connector::new(login_file, global.authorities.as_deref(), global.certificate.as_deref(), READ_TIMEOUT);
         Ok(Members {
             connector: connector.map_err(|error| Failure::invalid(error.to_string()))?,
             known,
@@ -124,33 +124,34 @@ impl Members {
     }
 
     /// Sends a command to the known servers, and then to the other members that these name.
-    pub fn ask(&self, command: &str) -> Answers {
-        let mut all = Answers::default();
+    pub fn query(&self, command: &str) -> Responses {
+        let mut all = Responses::default();
         let mut failed = Vec::new();
-        for (known, answer) in self.known.iter().zip(in_parallel(&self.known, |known| self.ask_one(known, command))) {
-            match answer {
-                Ok(Answer { body, .. }) if all.has(&body["server"]) && !body["server"].is_null() => {}
-                Ok(answer) => all.answers.push(answer),
+        for (known, response) in self.known.iter().zip(in_parallel(&self.known, |known| self.query_one(known, command)))
+        {
+            match response {
+                Ok(Response { body, .. }) if all.has(&body["server"]) && !body["server"].is_null() => {}
+                Ok(response) => all.responses.push(response),
                 Err(why) => failed.push((known, why)),
             }
         }
-        let named = all.answers.iter().flat_map(|answer| answer.body["members"].as_array().into_iter().flatten());
+        let named = all.responses.iter().flat_map(|response| response.body["members"].as_array().into_iter().flatten());
         let mut others: Vec<(Value, Endpoint)> = Vec::new();
         for member in named.filter(|member| !all.has(&member["id"])) {
             if others.iter().all(|(id, _)| *id != member["id"]) {
                 others.push((member["id"].clone(), Endpoint::of_member(member["url"].as_str().unwrap_or_default())));
             }
         }
-        let ask = |(_, other): &(Value, Endpoint)| match failed.iter().find(|(known, _)| *known == other) {
+        let query = |(_, other): &(Value, Endpoint)| match failed.iter().find(|(known, _)| *known == other) {
             Some((_, why)) => Err(why.clone()),
-            None => self.ask_one(other, command),
+            None => self.query_one(other, command),
         };
         let unnamed: Vec<_> =
             failed.iter().filter(|(known, _)| others.iter().all(|(_, other)| other != *known)).collect();
         let mut unknown = Vec::new();
-        for ((id, other), answer) in others.iter().zip(in_parallel(&others, ask)) {
-            match answer {
-                Ok(answer) if answer.body["server"] == *id => all.answers.push(answer),
+        for ((id, other), response) in others.iter().zip(in_parallel(&others, query)) {
+            match response {
+                Ok(response) if response.body["server"] == *id => all.responses.push(response),
                 Ok(_) => unknown.push(format!("Server {id}: its AdminServer is unknown. --admin names it")),
                 Err(why) => all.add_failure(other, format!("Server {id} at {other}: {why}"), &why),
             }
@@ -165,15 +166,15 @@ impl Members {
         all
     }
 
-    pub fn ask_one(&self, server: &Endpoint, command: &str) -> Result<Answer, Unanswered> {
+    pub fn query_one(&self, server: &Endpoint, command: &str) -> Result<Response, QueryError> {
         let sent = Timestamp::now().as_millisecond();
-        let reply = server.get(&self.connector, command).map_err(|error| Unanswered::Unreachable(error.to_string()))?;
+        let reply = server.get(&self.connector, command).map_err(|error| QueryError::Unreachable(error.to_string()))?;
         let received = Timestamp::now().as_millisecond().max(sent);
-        Err(Unanswered::Refused(match (reply.status, reply.body["error"].as_str()) {
+        Err(QueryError::Refused(match (reply.status, reply.body["error"].as_str()) {
             (200, None) => {
                 let time = reply.body["time"].as_i64().unwrap_or(sent);
                 let clock_ahead_ms = time.saturating_sub(time.clamp(sent, received));
-                return Ok(Answer { from: server.clone(), body: reply.body, clock_ahead_ms });
+                return Ok(Response { from: server.clone(), body: reply.body, clock_ahead_ms });
             }
             (200, Some(error)) if error.starts_with("Unknown command") => {
                 "it keeps no journal: it is Apache's, or of an earlier release".to_owned()
@@ -191,33 +192,33 @@ impl Members {
 
 /// Why a server has not answered a command.
 #[derive(Clone)]
-pub enum Unanswered {
+pub enum QueryError {
     Unreachable(String),
     Refused(String),
 }
 
-impl fmt::Display for Unanswered {
+impl fmt::Display for QueryError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Unanswered::Unreachable(why) | Unanswered::Refused(why)) = self;
+        let (QueryError::Unreachable(why) | QueryError::Refused(why)) = self;
         f.write_str(why)
     }
 }
 
-impl Answers {
+impl Responses {
     pub fn has(&self, id: &Value) -> bool {
-        self.answers.iter().any(|answer| answer.body["server"] == *id)
+        self.responses.iter().any(|response| response.body["server"] == *id)
     }
 
-    /// The reasons for all servers without an answer.
+    /// The reasons for all servers without a response.
     pub fn all_missing(&self) -> Vec<String> {
         let hint = "With admin.serverAddress=127.0.0.1, only its own machine can ask it";
         let out_of_reach = self.out_of_reach.iter().map(|why| format!("{why}. {hint}"));
         self.missing.iter().cloned().chain(out_of_reach).collect()
     }
 
-    fn add_failure(&mut self, server: &Endpoint, text: String, why: &Unanswered) {
-        let is_expected = matches!(why, Unanswered::Unreachable(_))
-            && self.answers.iter().any(|answer| answer.from.is_fallback())
+    fn add_failure(&mut self, server: &Endpoint, text: String, why: &QueryError) {
+        let is_expected = matches!(why, QueryError::Unreachable(_))
+            && self.responses.iter().any(|response| response.from.is_fallback())
             && !server.is_on_this_machine();
         if is_expected { self.out_of_reach.push(text) } else { self.missing.push(text) }
     }

@@ -10,7 +10,7 @@ use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::{Value, json};
 
-use crate::admin::{AdminOptions, Answer, Answers, GlobalOptions, Members, parse};
+use crate::admin::{AdminOptions, GlobalOptions, Members, Response, Responses, parse};
 use crate::client::path;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -40,7 +40,7 @@ struct WatchesOptions {
 }
 
 #[derive(Default)]
-struct Session {
+struct SessionRow {
     /// `None` without a connection to a server that has answered.
     connection: Option<Connection>,
     ephemerals: usize,
@@ -65,17 +65,17 @@ pub fn watches_definition() -> clap::Command {
 /// Executes the command. `words` begins with `sessions`.
 pub fn sessions(
     out: &mut Output,
-    place: &GlobalOptions,
+    global: &GlobalOptions,
     tls: Option<&Arc<ClientConfig>>,
     words: &[String],
 ) -> Result<(), Failure> {
     let options: SessionsOptions = parse(words)?;
-    let mut members = Members::find(&options.servers, place, tls)?;
-    let connections = ask(&mut members, "connections", "cons")?;
-    let dumps = members.ask("dump");
+    let mut members = Members::find(&options.servers, global, tls)?;
+    let connections = request(&mut members, "connections", "cons")?;
+    let dumps = members.query("dump");
     let mut sessions = connected(&connections);
     // Of Apache's servers, only the leader knows all sessions.
-    for Answer { body, .. } in &dumps.answers {
+    for Response { body, .. } in &dumps.responses {
         for id in entries(&body["expiry_time_to_session_ids"]).flat_map(|(_, ids)| list(ids)).filter_map(Value::as_i64)
         {
             sessions.entry(id).or_default();
@@ -86,7 +86,7 @@ pub fn sessions(
     }
     let mut rows = vec![["SESSION", "CLIENT", "TIMEOUT", "EPHEMERALS", "PACKETS", "SERVER"].map(str::to_owned)];
     out.put("sessions", json!([]));
-    for (id, Session { connection, ephemerals }) in sessions {
+    for (id, SessionRow { connection, ephemerals }) in sessions {
         let id = SessionId(id).to_string();
         let connection = connection.as_ref();
         let cell = |text: fn(&Connection) -> String| connection.map_or_else(|| "-".to_owned(), text);
@@ -115,18 +115,20 @@ pub fn sessions(
 /// Executes the command. `words` begins with `watches`.
 pub fn watches(
     out: &mut Output,
-    place: &GlobalOptions,
+    global: &GlobalOptions,
     tls: Option<&Arc<ClientConfig>>,
     words: &[String],
 ) -> Result<(), Failure> {
     let options: WatchesOptions = parse(words)?;
-    let mut members = Members::find(&options.servers, place, tls)?;
-    let all = ask(&mut members, "watches", "wchp")?;
-    let connections = members.ask("connections");
+    let mut members = Members::find(&options.servers, global, tls)?;
+    let all = request(&mut members, "watches", "wchp")?;
+    let connections = members.query("connections");
     let sessions = connected(&connections);
-    let chroot = place.chroot()?;
+    let chroot = global.chroot()?;
     let mut watches: Vec<(&str, i64)> = Vec::new();
-    for (id, paths) in all.answers.iter().flat_map(|answer| by_session(&answer.body["session_id_to_watched_paths"])) {
+    for (id, paths) in
+        all.responses.iter().flat_map(|response| by_session(&response.body["session_id_to_watched_paths"]))
+    {
         let paths = paths.iter().filter_map(|watched| path::inside(chroot.as_deref(), watched.as_str()?));
         watches.extend(
             paths.filter(|path| options.path.is_empty() || is_within(path, &options.path)).map(|path| (path, id)),
@@ -148,19 +150,19 @@ pub fn watches(
 }
 
 /// Fails if no server answers. Further commands go only to those that have.
-fn ask(members: &mut Members, command: &str, word: &str) -> Result<Answers, Failure> {
-    let all = members.ask(command);
-    if all.answers.is_empty() {
+fn request(members: &mut Members, command: &str, word: &str) -> Result<Responses, Failure> {
+    let all = members.query(command);
+    if all.responses.is_empty() {
         return Err(members.failure(&all.missing, &format!("The four-letter word {word} lists those of one server")));
     }
-    members.known = all.answers.iter().map(|answer| answer.from.clone()).collect();
+    members.known = all.responses.iter().map(|response| response.from.clone()).collect();
     Ok(all)
 }
 
-/// The sessions in the answers to `connections`.
-fn connected(all: &Answers) -> BTreeMap<i64, Session> {
+/// The sessions in the responses to `connections`.
+fn connected(all: &Responses) -> BTreeMap<i64, SessionRow> {
     let mut sessions = BTreeMap::new();
-    for Answer { from, body, .. } in &all.answers {
+    for Response { from, body, .. } in &all.responses {
         for connection in list(&body["connections"]).iter().chain(list(&body["secure_connections"])) {
             let number = |key: &str| connection[key].as_i64().unwrap_or(0);
             let found = Connection {
@@ -169,7 +171,7 @@ fn connected(all: &Answers) -> BTreeMap<i64, Session> {
                 timeout_ms: number("session_timeout"),
                 packets: number("packets_received"),
             };
-            sessions.insert(number("session_id"), Session { connection: Some(found), ephemerals: 0 });
+            sessions.insert(number("session_id"), SessionRow { connection: Some(found), ephemerals: 0 });
         }
     }
     // Connections for four-letter words have no session.

@@ -48,7 +48,7 @@ pub fn command() -> Command {
         .subcommands(shell::entries().into_iter().map(subcommand))
 }
 
-fn subcommand(shell::Entry { name, takes, about, example, .. }: shell::Entry) -> Command {
+fn subcommand(shell::HelpEntry { name, takes, about, example, .. }: shell::HelpEntry) -> Command {
     let flags = commands::all().find(|command| command.name == name).map(|it| it.own.map_or(it.flags, |own| own.1));
     let flag = |flag: &Flag| {
         // clap has no options of several letters after one dash, and fish would expand `-?`.
@@ -68,14 +68,14 @@ fn subcommand(shell::Entry { name, takes, about, example, .. }: shell::Entry) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::Options;
+    use crate::options::ProgramOptions;
 
     #[test]
     fn the_program_accepts_each_option_that_is_completed() {
         command().debug_assert();
         for (name, value, _) in OPTIONS {
             let words = [format!("--{name}")].into_iter().chain((!value.is_empty()).then(|| "1".to_owned()));
-            assert!(Options::parse(words, None).is_ok_and(|options| options.command.is_empty()), "{name}");
+            assert!(ProgramOptions::parse(words, None).is_ok_and(|options| options.command.is_empty()), "{name}");
         }
     }
 }

@@ -164,7 +164,8 @@ fn paths(client: &Client, word: &str) -> Vec<String> {
     let slash = word.rfind('/').expect("a path has one");
     let parent = if slash == 0 { "/" } else { &word[..slash] };
     let prefix = &word[slash + 1..];
-    let children = client.children_later(parent, false).ok().and_then(|ticket| ticket.wait_at_most(COMPLETION_TIMEOUT));
+    let children =
+        client.start_get_children(parent, false).ok().and_then(|pending| pending.wait_at_most(COMPLETION_TIMEOUT));
     let Some((mut names, _)) = children else { return Vec::new() };
     names.retain(|name| name.starts_with(prefix));
     names.sort();

@@ -60,7 +60,7 @@ impl Failure {
     }
 
     /// The text without what only Java's shell needs, and the hint, in one line if the text has one.
-    pub fn explained(&self) -> String {
+    pub fn full_text(&self) -> String {
         let text = self.text.trim_end_matches(" : null").trim_end_matches(": null");
         // Apache's shell says it twice.
         let text = text.strip_prefix("Command not found: ").unwrap_or(text);
@@ -119,11 +119,11 @@ mod tests {
     fn a_hint_follows_in_the_same_line() {
         let mut failure = Failure::from(Error::Keeper { code: -102, path: None });
         assert_eq!(
-            (failure.text.as_str(), failure.explained().as_str()),
+            (failure.text.as_str(), failure.full_text().as_str()),
             ("Insufficient permission : null", "Insufficient permission")
         );
         failure.hint = Some("Log in".to_owned());
-        assert_eq!(failure.explained(), "Insufficient permission. Log in");
+        assert_eq!(failure.full_text(), "Insufficient permission. Log in");
         assert_eq!(failure.json()["hint"], "Log in");
     }
 

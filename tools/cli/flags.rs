@@ -51,11 +51,11 @@ impl ParsedArgs {
 
 /// Parses the words of a command, which begin with its name.
 pub fn parse(flags: &'static [Flag], choice: Choice, words: &[String]) -> Result<ParsedArgs, String> {
-    let mut parser = Parser { flags, choice, given: ParsedArgs::default(), open: None };
+    let mut parser = Parser { flags, choice, parsed: ParsedArgs::default(), open: None };
     let mut is_over = false;
     for word in words {
         if is_over {
-            parser.given.arguments.push(word.clone());
+            parser.parsed.arguments.push(word.clone());
         } else if word == "--" {
             is_over = true;
         } else if parser.open.is_some() && (!parser.is_option(word) || is_negative_number(word)) {
@@ -63,22 +63,22 @@ pub fn parse(flags: &'static [Flag], choice: Choice, words: &[String]) -> Result
         } else if word.starts_with('-') && word.len() > 1 {
             parser.option(word)?;
         } else {
-            parser.given.arguments.push(word.clone());
+            parser.parsed.arguments.push(word.clone());
         }
     }
     parser.check_open()?;
-    if choice == Choice::Required && parser.given.flags.is_empty() {
+    if choice == Choice::Required && parser.parsed.flags.is_empty() {
         let all: Vec<String> = flags.iter().map(|flag| format!("-{} {}", flag.name, flag.about)).collect();
         return Err(exception("MissingOption", &format!("Missing required option: [{}]", all.join(", "))));
     }
-    Ok(parser.given)
+    Ok(parser.parsed)
 }
 
 struct Parser {
     flags: &'static [Flag],
     choice: Choice,
-    given: ParsedArgs,
-    /// The last option of `given`, if it still needs a value.
+    parsed: ParsedArgs,
+    /// The last option of `parsed`, if it still needs a value.
     open: Option<&'static str>,
 }
 
@@ -130,7 +130,7 @@ impl Parser {
 
     fn open(&mut self, flag: &'static Flag) -> Result<(), String> {
         self.check_open()?;
-        let other = self.given.flags.first().map(|(name, _)| *name);
+        let other = self.parsed.flags.first().map(|(name, _)| *name);
         if let Some(other) = other.filter(|other| self.choice != Choice::Any && *other != flag.name) {
             let text = format!(
                 "The option '{}' was specified but an option from this group has already been selected: '{other}'",
@@ -138,13 +138,13 @@ impl Parser {
             );
             return Err(exception("AlreadySelected", &text));
         }
-        self.given.flags.push((flag.name, None));
+        self.parsed.flags.push((flag.name, None));
         self.open = flag.takes_value.then_some(flag.name);
         Ok(())
     }
 
     fn fill(&mut self, value: &str) {
-        self.given.flags.last_mut().expect("an open option is the last one").1 = Some(value.to_owned());
+        self.parsed.flags.last_mut().expect("an open option is the last one").1 = Some(value.to_owned());
         self.open = None;
     }
 
@@ -185,7 +185,7 @@ mod tests {
 
     const FLAGS: &[Flag] = &[switch("s", "stats"), switch("w", "watch"), valued("v", "version"), valued("add", "more")];
 
-    fn given(line: &str) -> Result<ParsedArgs, String> {
+    fn parsed(line: &str) -> Result<ParsedArgs, String> {
         parse(FLAGS, Choice::Any, &crate::words::split(line))
     }
 
@@ -193,7 +193,7 @@ mod tests {
     fn check(line: &str, flags: &[(&'static str, Option<&str>)], arguments: &[&str]) {
         let flags = flags.iter().map(|(name, value)| (*name, value.map(str::to_owned))).collect();
         let arguments = arguments.iter().map(|word| (*word).to_owned()).collect();
-        assert_eq!(given(line), Ok(ParsedArgs { flags, arguments }), "{line}");
+        assert_eq!(parsed(line), Ok(ParsedArgs { flags, arguments }), "{line}");
     }
 
     #[test]
@@ -207,12 +207,12 @@ mod tests {
         check("set -v -1 /a", &[("v", Some("-1"))], &["set", "/a"]);
         check("x -add 1=2", &[("add", Some("1=2"))], &["x"]);
         check("get -- -s", &[], &["get", "-s"]);
-        assert_eq!(given("x -v 1 -v 2").unwrap().value("v"), Some("1"));
+        assert_eq!(parsed("x -v 1 -v 2").unwrap().value("v"), Some("1"));
     }
 
     #[test]
     fn errors_are_worded_as_javas() {
-        let error = |line: &str| given(line).unwrap_err();
+        let error = |line: &str| parsed(line).unwrap_err();
         assert_eq!(error("get -z /a"), "org.apache.commons.cli.UnrecognizedOptionException: Unrecognized option: -z");
         assert_eq!(error("set /a -5"), "org.apache.commons.cli.UnrecognizedOptionException: Unrecognized option: -5");
         assert_eq!(

@@ -38,7 +38,7 @@ use std::time::Duration;
 use admin::GlobalOptions;
 use client::Level;
 use failure::Failure;
-use options::{Options, Other};
+use options::{EarlyExit, ProgramOptions};
 use output::{Colors, Output, OutputStyle};
 use ringkeeper_tools::secured::settings::Settings;
 use screen::{Screen, Verbosity};
@@ -71,53 +71,53 @@ pub fn main(version_line: &'static str) -> ExitCode {
 }
 
 /// If there is nothing to run, prints the help, the version or an error, and returns the exit code.
-fn parse_arguments() -> Result<Options, ExitCode> {
+fn parse_arguments() -> Result<ProgramOptions, ExitCode> {
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     // The server would store other data than the argument.
     let arguments = arguments.map_err(|word| {
         let why = format!("The argument {word:?} is not UTF-8. set -b stores any data, which it takes as base64");
         invalid(&why, std::env::args_os().any(|word| word == "--json"))
     })?;
-    Options::parse(arguments, std::env::var(options::SERVER_VARIABLE).ok()).map_err(|exit| match exit {
-        Other::Help => {
+    ProgramOptions::parse(arguments, std::env::var(options::SERVER_VARIABLE).ok()).map_err(|exit| match exit {
+        EarlyExit::Help => {
             output::print(&options::help());
             ExitCode::SUCCESS
         }
-        Other::Version => {
+        EarlyExit::Version => {
             output::print(concat!("ringkeeper-cli ", env!("CARGO_PKG_VERSION"), "\n"));
             ExitCode::SUCCESS
         }
-        Other::Wrong { why, json } => invalid(&why, json),
+        EarlyExit::Wrong { why, json } => invalid(&why, json),
     })
 }
 
-fn run(options: &Options) -> ExitCode {
+fn run(options: &ProgramOptions) -> ExitCode {
     let needs_session = shell::needs_session(&options.command);
-    let place = GlobalOptions {
+    let global = GlobalOptions {
         server: options.server.clone(),
         authorities: options.authorities.clone(),
         certificate: options.certificate.clone(),
         login_file: options.login_file.clone(),
     };
     let connects =
-        needs_session || options.command.first().is_some_and(|name| shell::ASK_SERVERS.contains(&name.as_str()));
+        needs_session || options.command.first().is_some_and(|name| shell::SESSIONLESS.contains(&name.as_str()));
     let connector = if connects { connector(options) } else { Ok(Connector::default()) };
-    let connector = connector.map(|connector| Connector { place, ..connector });
+    let connector = connector.map(|connector| Connector { global, ..connector });
     let connector = match connector {
         Ok(connector) => connector,
         Err(why) => return invalid(&why, options.json),
     };
-    let form = OutputStyle::of_this_process();
+    let style = OutputStyle::of_this_process();
     let colors = Colors::of_this_process();
     let is_terminal = options.command.is_empty() && io::stdin().is_terminal() && io::stdout().is_terminal();
-    let screen = Arc::new(Screen::new(form, colors, talk(form, is_terminal), options.json));
-    let out = Output::new(options.json, colors, form);
+    let screen = Arc::new(Screen::new(style, colors, verbosity(style, is_terminal), options.json));
+    let out = Output::new(options.json, colors, style);
     let server = commands::own_server(&options.command).unwrap_or(&options.server);
     if commands::exports_to_output(&options.command) {
         screen.set_prints_watches(false);
-    } else if form == OutputStyle::Apache
-        && !shell::explains(&options.command)
-        && options.command.first().is_none_or(|name| !shell::ASK_SERVERS.contains(&name.as_str()))
+    } else if style == OutputStyle::Apache
+        && !shell::is_help(&options.command)
+        && options.command.first().is_none_or(|name| !shell::SESSIONLESS.contains(&name.as_str()))
     {
         out.line(format_args!("Connecting to {server}"));
     }
@@ -129,7 +129,7 @@ fn run(options: &Options) -> ExitCode {
         return ExitCode::from(EXIT_FAILED);
     }
     if options.command.is_empty() {
-        shell = session(shell, &screen, (form, colors), is_terminal, options.json);
+        shell = session(shell, &screen, (style, colors), is_terminal, options.json);
     } else {
         shell.command(&options.command);
     }
@@ -150,11 +150,11 @@ fn invalid(why: &str, is_json: bool) -> ExitCode {
 fn session(
     mut shell: Shell,
     screen: &Arc<Screen>,
-    (form, colors): (OutputStyle, Colors),
+    (style, colors): (OutputStyle, Colors),
     is_terminal: bool,
     is_json: bool,
 ) -> Shell {
-    match (form, is_terminal) {
+    match (style, is_terminal) {
         _ if is_json => {}
         // There is no JLine here, but scripts may wait for one of these lines.
         (OutputStyle::Apache, true) => output::print("Welcome to ZooKeeper!\nJLine support is enabled\n"),
@@ -165,7 +165,7 @@ fn session(
         (OutputStyle::Own, false) => {}
     }
     if is_terminal {
-        if !screen.wait_for_connection(FIRST_PROMPT_TIMEOUT) && form == OutputStyle::Own {
+        if !screen.wait_for_connection(FIRST_PROMPT_TIMEOUT) && style == OutputStyle::Own {
             shell.explain_connection();
         }
         return editor::run(shell, screen, colors).unwrap_or_else(|error| {
@@ -191,7 +191,7 @@ fn session(
 }
 
 /// The connection settings from the options, their file, and the environment.
-fn connector(options: &Options) -> Result<Connector, String> {
+fn connector(options: &ProgramOptions) -> Result<Connector, String> {
     let timeout = &options.timeout;
     let mut client = client::Options {
         timeout_ms: timeout.parse().map_err(|_| format!("-timeout {timeout}: not a number of ms"))?,
@@ -200,15 +200,15 @@ fn connector(options: &Options) -> Result<Connector, String> {
     };
     let configuration = options.client_configuration.as_deref();
     let mut settings = Settings::read(configuration, |key, value| config::apply(key, value, &mut client))?;
-    let Options { authorities, certificate, login_file, .. } = options;
+    let ProgramOptions { authorities, certificate, login_file, .. } = options;
     settings.take_files(authorities.as_deref(), certificate.as_deref(), login_file.as_deref());
     client.access = settings.access()?;
     Ok(Connector { options: client, wait_for_connection: options.wait_for_connection, ..Connector::default() })
 }
 
 /// By default, Apache's shell shows its log: all lines at a terminal, and only warnings to a script.
-fn talk(form: OutputStyle, is_terminal: bool) -> Verbosity {
-    match (std::env::var(LOG_VARIABLE).as_deref(), form) {
+fn verbosity(style: OutputStyle, is_terminal: bool) -> Verbosity {
+    match (std::env::var(LOG_VARIABLE).as_deref(), style) {
         (Ok("off"), _) => Verbosity::Nothing,
         (Ok("warn"), _) => Verbosity::Log(Level::Warn),
         (Ok("info"), _) => Verbosity::Log(Level::Info),

@@ -28,7 +28,7 @@ const OPTIONS: [&str; 10] = [
 ];
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Options {
+pub struct ProgramOptions {
     /// `-server`: the connection string.
     pub server: String,
     /// `-timeout`: the session timeout, not parsed yet.
@@ -53,7 +53,7 @@ pub struct Options {
 
 /// Arguments that do not start a session.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Other {
+pub enum EarlyExit {
     /// `--help`
     Help,
     /// `--version`
@@ -66,10 +66,13 @@ pub enum Other {
     },
 }
 
-impl Options {
+impl ProgramOptions {
     /// `server` is the value of [`SERVER_VARIABLE`].
-    pub fn parse(arguments: impl IntoIterator<Item = String>, server: Option<String>) -> Result<Options, Other> {
-        let mut options = Options {
+    pub fn parse(
+        arguments: impl IntoIterator<Item = String>,
+        server: Option<String>,
+    ) -> Result<ProgramOptions, EarlyExit> {
+        let mut options = ProgramOptions {
             server: server.filter(|server| !server.is_empty()).unwrap_or_else(|| "localhost:2181".to_owned()),
             timeout: client::TIMEOUT_MS_DEFAULT.to_string(),
             read_only: false,
@@ -86,7 +89,7 @@ impl Options {
         while let Some(argument) = arguments.next() {
             let mut value = || {
                 let why = format!("Error: no argument found for option {argument}");
-                arguments.next().ok_or(Other::Wrong { why, json: options.json })
+                arguments.next().ok_or(EarlyExit::Wrong { why, json: options.json })
             };
             match argument.as_str() {
                 // The last two are the names in ringkeeper's other tools.
@@ -101,8 +104,8 @@ impl Options {
                 "-r" => options.read_only = true,
                 "-waitforconnection" | "--waitforconnection" => options.wait_for_connection = true,
                 "--json" => options.json = true,
-                "-h" | "-help" | "--help" => return Err(Other::Help),
-                "-V" | "-version" | "--version" => return Err(Other::Version),
+                "-h" | "-help" | "--help" => return Err(EarlyExit::Help),
+                "-V" | "-version" | "--version" => return Err(EarlyExit::Version),
                 flag if flag.starts_with('-') => unknown = unknown.or(Some(argument)),
                 _ => {
                     options.command.push(argument);
@@ -119,7 +122,7 @@ impl Options {
                     Some(near) => format!("There is no option {flag}. Did you mean {near}?"),
                     None => format!("There is no option {flag}. ringkeeper-cli --help lists the options."),
                 };
-                Err(Other::Wrong { why, json: options.json })
+                Err(EarlyExit::Wrong { why, json: options.json })
             }
             None => Ok(options),
         }
@@ -176,8 +179,8 @@ Commands (`ringkeeper-cli help COMMAND` explains one):
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Options, Other> {
-        Options::parse(line.split_whitespace().map(str::to_owned), None)
+    fn parse(line: &str) -> Result<ProgramOptions, EarlyExit> {
+        ProgramOptions::parse(line.split_whitespace().map(str::to_owned), None)
     }
 
     #[test]
@@ -198,7 +201,7 @@ mod tests {
         assert_eq!(parse("-bogus ls /").unwrap().command, ["ls", "/"]);
         // These must not open a shell or run a command on localhost.
         for line in ["-bogus", "-sever a:1 ls /", "--bogus ls /", "--json -bogus"] {
-            let Err(Other::Wrong { why, json }) = parse(line) else { panic!("{line}") };
+            let Err(EarlyExit::Wrong { why, json }) = parse(line) else { panic!("{line}") };
             assert!(why.starts_with("There is no option -") && json == line.starts_with("--json"), "{why}");
         }
     }
@@ -206,16 +209,16 @@ mod tests {
     #[test]
     fn a_missing_value_is_reported() {
         let why = "Error: no argument found for option -timeout".to_owned();
-        assert_eq!(parse("-r -timeout"), Err(Other::Wrong { why, json: false }));
+        assert_eq!(parse("-r -timeout"), Err(EarlyExit::Wrong { why, json: false }));
     }
 
     #[test]
-    fn help_and_version_are_asked_for_in_several_ways() {
+    fn help_and_version_have_several_spellings() {
         for line in ["--help", "-h", "-help", "-server a:1 --help", "-h ls"] {
-            assert_eq!(parse(line), Err(Other::Help), "{line}");
+            assert_eq!(parse(line), Err(EarlyExit::Help), "{line}");
         }
         for line in ["--version", "-V", "-version"] {
-            assert_eq!(parse(line), Err(Other::Version), "{line}");
+            assert_eq!(parse(line), Err(EarlyExit::Version), "{line}");
         }
         // These options belong to the command.
         assert_eq!(parse("get -h").unwrap().command, ["get", "-h"]);

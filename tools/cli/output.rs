@@ -19,7 +19,7 @@ pub struct Output {
     json: Option<Map<String, Value>>,
     /// Whether the current command prints its result itself.
     is_streamed: bool,
-    form: OutputStyle,
+    style: OutputStyle,
     colors: Colors,
     zone: TimeZone,
 }
@@ -29,7 +29,7 @@ pub struct Output {
 pub enum OutputStyle {
     /// Those of `zkCli.sh`, literally and on the same stream, for scripts that expect them.
     Apache,
-    /// Only answers on standard output, and errors with a hint.
+    /// Only results on standard output, and errors with a hint.
     Own,
 }
 
@@ -115,8 +115,8 @@ pub fn has_failed() -> bool {
 }
 
 impl Output {
-    pub fn new(is_json: bool, colors: Colors, form: OutputStyle) -> Output {
-        Output { json: is_json.then(Map::new), is_streamed: false, form, colors, zone: TimeZone::system() }
+    pub fn new(is_json: bool, colors: Colors, style: OutputStyle) -> Output {
+        Output { json: is_json.then(Map::new), is_streamed: false, style, colors, zone: TimeZone::system() }
     }
 
     pub fn is_json(&self) -> bool {
@@ -130,7 +130,7 @@ impl Output {
 
     /// Whether to print what Apache's shell prints.
     pub fn is_apaches(&self) -> bool {
-        self.form == OutputStyle::Apache
+        self.style == OutputStyle::Apache
     }
 
     /// Whether to use colours on standard output.
@@ -222,7 +222,7 @@ impl Output {
 
     /// Handles an error that was already printed as text. Apache's shell then exits with 0, and so does `zkCli.sh`.
     pub fn tolerate(&self, failure: Failure) -> Result<(), Failure> {
-        match self.form {
+        match self.style {
             _ if self.is_json() => Err(failure),
             OutputStyle::Apache => Ok(()),
             OutputStyle::Own => Err(Failure::malformed("")),
@@ -368,9 +368,9 @@ mod tests {
 
     #[test]
     fn the_name_of_the_program_decides_whose_texts_it_prints() {
-        let form = |name: &str| OutputStyle::of(OsStr::new(name));
-        assert_eq!([form("zkCli.sh"), form("/opt/zookeeper/bin/zkCli")], [OutputStyle::Apache; 2]);
-        assert_eq!([form("ringkeeper-cli"), form("/opt/zkCli.sh/ringkeeper-cli"), form("")], [OutputStyle::Own; 3]);
+        let style = |name: &str| OutputStyle::of(OsStr::new(name));
+        assert_eq!([style("zkCli.sh"), style("/opt/zookeeper/bin/zkCli")], [OutputStyle::Apache; 2]);
+        assert_eq!([style("ringkeeper-cli"), style("/opt/zkCli.sh/ringkeeper-cli"), style("")], [OutputStyle::Own; 3]);
     }
 
     #[test]

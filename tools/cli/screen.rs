@@ -46,14 +46,14 @@ pub enum Verbosity {
 
 /// Shared by the shell and the client's thread.
 pub struct Screen {
-    form: OutputStyle,
+    style: OutputStyle,
     colors: Colors,
-    talk: Verbosity,
-    state: Mutex<State>,
+    verbosity: Verbosity,
+    state: Mutex<ScreenState>,
     changed: Condvar,
 }
 
-struct State {
+struct ScreenState {
     /// The state of `printwatches`.
     prints_watches: bool,
     /// Whether nothing is shown.
@@ -62,7 +62,7 @@ struct State {
     /// Whether the user knows that the connection is lost.
     is_lost: bool,
     /// Whether standard output belongs to a program's data. Events then go to standard error.
-    is_output_spared: bool,
+    is_stdout_reserved: bool,
     above: Option<PromptPrinter>,
     follower: Option<Follower>,
 }
@@ -76,20 +76,20 @@ struct Follower {
 
 impl Screen {
     /// Shows events unless `is_muted`.
-    pub fn new(form: OutputStyle, colors: Colors, talk: Verbosity, is_muted: bool) -> Screen {
-        let state = State {
+    pub fn new(style: OutputStyle, colors: Colors, verbosity: Verbosity, is_muted: bool) -> Screen {
+        let state = ScreenState {
             prints_watches: true,
             is_muted,
             is_connected: false,
             is_lost: false,
-            is_output_spared: false,
+            is_stdout_reserved: false,
             above: None,
             follower: None,
         };
-        Screen { form, colors, talk, state: Mutex::new(state), changed: Condvar::new() }
+        Screen { style, colors, verbosity, state: Mutex::new(state), changed: Condvar::new() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, ScreenState> {
         self.state.lock().expect("no thread panics while it holds the lock")
     }
 
@@ -111,8 +111,8 @@ impl Screen {
     }
 
     /// Keeps events away from standard output while a command writes data there.
-    pub fn spare_output(&self, is_spared: bool) {
-        self.state().is_output_spared = is_spared;
+    pub fn reserve_stdout(&self, is_reserved: bool) {
+        self.state().is_stdout_reserved = is_reserved;
     }
 
     /// From now on, shows nothing.
@@ -172,7 +172,7 @@ impl Screen {
     }
 }
 
-impl State {
+impl ScreenState {
     /// What a new state of the session means to the user.
     fn loss(&mut self, now: KeeperState) -> Option<&'static str> {
         match now {
@@ -189,7 +189,7 @@ impl State {
         }
     }
 
-    /// Shows a text that is no answer.
+    /// Shows a text that is no result.
     fn remark(&self, text: String) {
         match &self.above {
             Some(above) => above.put(text),
@@ -244,10 +244,10 @@ impl Sink for Screen {
         if state.is_muted {
             return;
         }
-        // Only Apache's shell prints each state of the session between the answers.
-        if event.kind == EventKind::None && self.form == OutputStyle::Own {
+        // Only Apache's shell prints each state of the session between the results.
+        if event.kind == EventKind::None && self.style == OutputStyle::Own {
             if let Some(text) = state.loss(event.state)
-                && self.talk == Verbosity::Losses
+                && self.verbosity == Verbosity::Losses
             {
                 state.remark(format!("{}\n", paint(text, Color::Yellow, self.colors.err)));
             }
@@ -257,21 +257,21 @@ impl Sink for Screen {
             return;
         }
         let text = paint(&event.to_string(), Color::Cyan, self.colors.out);
-        let text = match self.form {
+        let text = match self.style {
             OutputStyle::Apache => format!("\nWATCHER::\n\n{text}\n"),
             OutputStyle::Own => text + "\n",
         };
         match &state.above {
             Some(above) => above.put(text),
             // Standard error may be closed, which must not end the program.
-            None if state.is_output_spared => drop(io::stderr().write_all(text.as_bytes())),
+            None if state.is_stdout_reserved => drop(io::stderr().write_all(text.as_bytes())),
             None => print(&text),
         }
     }
 
     fn log(&self, level: Level, line: &str) {
         let state = self.state();
-        if state.is_muted || !matches!(self.talk, Verbosity::Log(shown) if level <= shown) {
+        if state.is_muted || !matches!(self.verbosity, Verbosity::Log(shown) if level <= shown) {
             return;
         }
         let time = Timestamp::now().to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S,%3f").to_string();

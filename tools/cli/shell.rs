@@ -24,7 +24,7 @@ use crate::words;
 const HISTORY_SHOWN: usize = 10;
 
 /// A command in the output of `help`.
-pub struct Entry {
+pub struct HelpEntry {
     pub name: &'static str,
     pub takes: &'static str,
     pub about: &'static str,
@@ -33,21 +33,21 @@ pub struct Entry {
     is_extra: bool,
 }
 
-const fn entry(name: &'static str, takes: &'static str, about: &'static str, example: &'static str) -> Entry {
-    Entry { name, takes, about, example, is_extra: false }
+const fn entry(name: &'static str, takes: &'static str, about: &'static str, example: &'static str) -> HelpEntry {
+    HelpEntry { name, takes, about, example, is_extra: false }
 }
 
 /// The commands for the shell itself.
-const BUILTINS: &[Entry] = &[
-    Entry {
+const BUILTINS: &[HelpEntry] = &[
+    HelpEntry {
         is_extra: true,
         ..entry(bundle::NAME, "[option...] [file]", "Writes an archive for a bug report.", "bundle report.tar.gz")
     },
     entry("close", "", "Ends the session. `connect` begins another.", "close"),
     entry("connect", "host:port", "Ends the session and begins one with another server.", "connect 10.0.0.5:2181"),
-    Entry { is_extra: true, ..entry("exit", "", "The same as `quit`.", "exit") },
-    Entry { is_extra: true, ..entry("help", "[command]", "Explains the commands.", "help create") },
-    Entry {
+    HelpEntry { is_extra: true, ..entry("exit", "", "The same as `quit`.", "exit") },
+    HelpEntry { is_extra: true, ..entry("help", "[command]", "Explains the commands.", "help create") },
+    HelpEntry {
         is_extra: true,
         ..entry(
             events::NAME,
@@ -60,7 +60,7 @@ const BUILTINS: &[Entry] = &[
     entry("printwatches", "on|off", "Shows or hides watch events.", "printwatches off"),
     entry("quit", "", "Ends the session and the shell.", "quit"),
     entry("redo", "cmdno", "Repeats the command with that number in the history.", "redo 3"),
-    Entry {
+    HelpEntry {
         is_extra: true,
         ..entry(
             status::NAME,
@@ -70,7 +70,7 @@ const BUILTINS: &[Entry] = &[
             "status",
         )
     },
-    Entry {
+    HelpEntry {
         is_extra: true,
         ..entry(
             top::NAME,
@@ -80,15 +80,15 @@ const BUILTINS: &[Entry] = &[
         )
     },
     entry("version", "", "Prints the version.", "version"),
-    Entry { is_extra: true, ..entry(SESSIONS, "[option...]", "Lists the sessions of the ensemble.", "sessions") },
-    Entry {
+    HelpEntry { is_extra: true, ..entry(SESSIONS, "[option...]", "Lists the sessions of the ensemble.", "sessions") },
+    HelpEntry {
         is_extra: true,
         ..entry(WATCHES, "[option...] [path]", "Lists the data watches of all clients.", "watches /app")
     },
 ];
 
 /// Commands that query servers without a session.
-pub const ASK_SERVERS: [&str; 6] = [bundle::NAME, events::NAME, SESSIONS, status::NAME, top::NAME, WATCHES];
+pub const SESSIONLESS: [&str; 6] = [bundle::NAME, events::NAME, SESSIONS, status::NAME, top::NAME, WATCHES];
 /// Commands that need no server.
 const LOCAL: [&str; 2] = ["history", "version"];
 
@@ -99,7 +99,7 @@ pub struct Connector {
     /// Whether `connect` waits for a connection, at most for the session timeout.
     pub wait_for_connection: bool,
     /// The servers and files that `top` uses.
-    pub place: GlobalOptions,
+    pub global: GlobalOptions,
 }
 
 pub struct Shell {
@@ -162,10 +162,10 @@ impl Shell {
         self.has_ephemerals = false;
         self.screen.forget_connection();
         let options = self.connector.options.clone();
-        let patience = client::patience(options.timeout_ms);
+        let timeout = client::effective_timeout(options.timeout_ms);
         let client = Client::connect(address, options, self.screen.clone());
         self.client = Some(client.map_err(|error| Failure::malformed(format!("{host}: {error}")))?);
-        if self.connector.wait_for_connection && !self.screen.wait_for_connection(patience) {
+        if self.connector.wait_for_connection && !self.screen.wait_for_connection(timeout) {
             self.close();
             return Err(Error::Keeper { code: code::CONNECTION_LOSS, path: None }.into());
         }
@@ -208,13 +208,13 @@ impl Shell {
             State::Connecting | State::ConnectedReadOnly => Color::Yellow,
             State::Closed | State::AuthFailed => Color::Red,
         };
-        let place = self.place();
+        let place = self.servers_for_prompt();
         let prompt = |state: &str| format!("[zk: {place}({state}) {}] ", self.count);
         (prompt(&state.to_string()), prompt(&paint(&state.to_string(), color, true)))
     }
 
     /// The servers for the prompt. Of several, ringkeeper's own form shows only the one of this connection.
-    fn place(&self) -> String {
+    fn servers_for_prompt(&self) -> String {
         match &self.client {
             Some(client) if !self.out.is_apaches() && self.host.contains(',') && client.state().is_alive() => {
                 format!("{}{}", client.server(), client.chroot().unwrap_or_default())
@@ -225,7 +225,7 @@ impl Shell {
 
     /// The connection string of the session, or that of the program before there is one.
     fn servers(&self) -> String {
-        if self.host.is_empty() { self.connector.place.server.clone() } else { self.host.clone() }
+        if self.host.is_empty() { self.connector.global.server.clone() } else { self.host.clone() }
     }
 
     fn state(&self) -> State {
@@ -294,7 +294,7 @@ impl Shell {
     /// Prints an error and stores its exit code.
     fn fail(&mut self, failure: &Failure) {
         self.exit = failure.exit;
-        let text = if self.out.is_apaches() { failure.text.clone() } else { failure.explained() };
+        let text = if self.out.is_apaches() { failure.text.clone() } else { failure.full_text() };
         self.out.failure(&text, failure.json());
     }
 
@@ -308,7 +308,7 @@ impl Shell {
             }
             return Err(Failure::not_found(name).with(hints::for_command(name, &names())));
         }
-        if asks_for_help(words) {
+        if has_help_flag(words) {
             return self.help(Some(name)).map(|()| Next::More);
         }
         let argument = words.get(1).map(String::as_str);
@@ -323,7 +323,7 @@ impl Shell {
             ("history", _) => self.show_history(),
             ("help", command) => return self.help(command).map(|()| Next::More),
             ("version", _) => self.out.put("version", crate::version::line()),
-            _ if ASK_SERVERS.contains(&name) => return self.run_without_session(words).map(|()| Next::More),
+            _ if SESSIONLESS.contains(&name) => return self.run_without_session(words).map(|()| Next::More),
             ("printwatches", word) => self.print_watches(word)?,
             ("connect", host) => self.reconnect(host)?,
             _ => {}
@@ -355,18 +355,18 @@ impl Shell {
         Ok(Next::More)
     }
 
-    /// Executes one of [`ASK_SERVERS`].
+    /// Executes one of [`SESSIONLESS`].
     fn run_without_session(&mut self, words: &[String]) -> Result<(), Failure> {
-        let place = GlobalOptions { server: self.servers(), ..self.connector.place.clone() };
+        let global = GlobalOptions { server: self.servers(), ..self.connector.global.clone() };
         let tls = self.connector.options.access.tls.as_ref();
         let out = &mut self.out;
         match words[0].as_str() {
-            status::NAME => status::status(out, &place.server, tls),
-            top::NAME => top::top(out, &self.screen, &place, tls, words),
-            bundle::NAME => bundle::bundle(out, &place, tls, words),
-            events::NAME => events::events(out, &place, tls, words),
-            SESSIONS => clients::sessions(out, &place, tls, words),
-            WATCHES => clients::watches(out, &place, tls, words),
+            status::NAME => status::status(out, &global.server, tls),
+            top::NAME => top::top(out, &self.screen, &global, tls, words),
+            bundle::NAME => bundle::bundle(out, &global, tls, words),
+            events::NAME => events::events(out, &global, tls, words),
+            SESSIONS => clients::sessions(out, &global, tls, words),
+            WATCHES => clients::watches(out, &global, tls, words),
             name => unreachable!("{name} needs a session"),
         }
     }
@@ -448,7 +448,7 @@ impl Shell {
     fn help(&mut self, name: Option<&str>) -> Result<(), Failure> {
         let Some(name) = name else {
             self.out.line(format_args!("{}\n`help COMMAND` explains one.", summary()));
-            let json = |entry: Entry| json!({"name": entry.name, "takes": entry.takes, "about": entry.about});
+            let json = |entry: HelpEntry| json!({"name": entry.name, "takes": entry.takes, "about": entry.about});
             self.out.put("commands", entries().into_iter().map(json).collect::<Vec<_>>());
             return Ok(());
         };
@@ -460,7 +460,7 @@ impl Shell {
         })?;
         let command = commands::all().find(|command| command.name == name);
         let usage = match command {
-            Some(command) => Command { explains: true, former: None, ..*command }.usage(self.out.is_apaches()),
+            Some(command) => Command { lists_options: true, former: None, ..*command }.usage(self.out.is_apaches()),
             None => match definition(name) {
                 Some(mut definition) => definition.render_help().to_string(),
                 None => format!("{} {}", entry.name, entry.takes),
@@ -496,19 +496,19 @@ pub fn take_json(words: &mut Vec<String>) -> bool {
 }
 
 /// Whether the words of a command contain `--help`, which is no option of any command.
-fn asks_for_help(words: &[String]) -> bool {
+fn has_help_flag(words: &[String]) -> bool {
     words.iter().take_while(|word| *word != "--").any(|word| word == "--help")
 }
 
-/// Whether the words only ask for help.
-pub fn explains(words: &[String]) -> bool {
-    words.first().is_some_and(|name| name == "help") || asks_for_help(words)
+/// Whether the words only request help.
+pub fn is_help(words: &[String]) -> bool {
+    words.first().is_some_and(|name| name == "help") || has_help_flag(words)
 }
 
 /// Whether a process with only this command needs a server.
 pub fn needs_session(words: &[String]) -> bool {
     let Some(name) = words.first().map(String::as_str) else { return true };
-    names().contains(&name) && !ASK_SERVERS.contains(&name) && !LOCAL.contains(&name) && !explains(words)
+    names().contains(&name) && !SESSIONLESS.contains(&name) && !LOCAL.contains(&name) && !is_help(words)
 }
 
 /// Reads a number like `Integer.decode`, including `0x1f`, `#1f` and `017`.
@@ -527,15 +527,15 @@ fn decode(text: &str) -> Option<i64> {
 }
 
 /// All commands, sorted by name.
-pub fn entries() -> Vec<Entry> {
-    let of_session = commands::all().map(|command| Entry {
+pub fn entries() -> Vec<HelpEntry> {
+    let of_session = commands::all().map(|command| HelpEntry {
         name: command.name,
         takes: command.takes,
         about: command.about,
         example: command.example,
         is_extra: command.is_extra,
     });
-    let mut all: Vec<Entry> = of_session.chain(BUILTINS.iter().map(|builtin| Entry { ..*builtin })).collect();
+    let mut all: Vec<HelpEntry> = of_session.chain(BUILTINS.iter().map(|builtin| HelpEntry { ..*builtin })).collect();
     all.sort_by_key(|entry| entry.name);
     all
 }

@@ -111,7 +111,7 @@ struct Status {
     members: Option<Vec<Value>>,
 }
 
-/// The status by an answer to `memb`. `views` has all answers.
+/// The status by a reply to `memb`. `views` has all replies.
 fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[Server], tls: Tls<'_>) -> Status {
     for (name, value) in ensemble.as_object().into_iter().flatten() {
         out.put(name, value.clone());
@@ -160,7 +160,7 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
     }
 }
 
-/// The status if no member answers `memb`. `views` has the answers of standalone servers.
+/// The status if no member answers `memb`. `views` has the replies of standalone servers.
 fn of_servers(out: &mut Output, views: &[Value], servers: &[Server], tls: Tls<'_>) -> Status {
     let mut survey = Survey::take(servers, None, tls);
     let mut problems = survey.complete();
@@ -180,14 +180,14 @@ fn of_servers(out: &mut Output, views: &[Value], servers: &[Server], tls: Tls<'_
     Status { rows, summary: survey.summary(), findings: problems, members }
 }
 
-/// The answers to `memb`.
+/// The replies to `memb`.
 fn views(servers: &[Server], tls: Tls<'_>) -> Vec<Value> {
-    let answers = in_parallel(servers, |server| view_of(server, tls));
-    answers.into_iter().flatten().collect()
+    let replies = in_parallel(servers, |server| view_of(server, tls));
+    replies.into_iter().flatten().collect()
 }
 
 fn view_of(server: &Server, tls: Tls<'_>) -> Option<Value> {
-    serde_json::from_str(&ask(server, tls, "memb").ok()?).ok()
+    serde_json::from_str(&send_word(server, tls, "memb").ok()?).ok()
 }
 
 /// The best view of an ensemble. A server that is cut off knows no leader, although there may be one. A server of an
@@ -204,8 +204,8 @@ fn is_led(view: &Value) -> bool {
     !view["leader"].is_null() && !view["role"].is_null() && view["role"] != "read-only"
 }
 
-fn ask(server: &Server, tls: Tls<'_>, word: &str) -> io::Result<String> {
-    Ok(String::from_utf8_lossy(&client::ask(server, tls, word, READ_TIMEOUT)?).into_owned())
+fn send_word(server: &Server, tls: Tls<'_>, word: &str) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&client::send_word(server, tls, word, READ_TIMEOUT)?).into_owned())
 }
 
 /// The host of a member, without brackets.

@@ -1,4 +1,4 @@
-//! `top`: shows reads and writes by path, session and address, live. It asks AdminServers, and needs no session.
+//! `top`: shows reads and writes by path, session and address, live. It queries AdminServers, and needs no session.
 
 mod activity;
 mod view;
@@ -46,7 +46,7 @@ const INTERRUPT: u8 = 3;
 /// whole ensemble. The reads, failed writes and addresses are only those of the servers that are asked.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
-struct Options {
+struct TopOptions {
     /// AdminServers, separated by commas [default: those of all members, or http://HOST:8080 of each server in -server]
     #[arg(short, long, value_name = "URL", value_delimiter = ',')]
     admin: Vec<String>,
@@ -100,21 +100,21 @@ impl Column {
 }
 
 pub fn definition() -> clap::Command {
-    Options::command()
+    TopOptions::command()
 }
 
 /// Executes the command. `words` begins with `top`.
 pub fn top(
     out: &mut Output,
     screen: &Arc<Screen>,
-    place: &GlobalOptions,
+    global: &GlobalOptions,
     tls: Option<&Arc<ClientConfig>>,
     words: &[String],
 ) -> Result<(), Failure> {
     let mut options =
-        Options::try_parse_from(words).map_err(|error| Failure::malformed(error.to_string().trim_end()))?;
+        TopOptions::try_parse_from(words).map_err(|error| Failure::malformed(error.to_string().trim_end()))?;
     options.endpoints = options.admin.iter().map(|url| Endpoint::new(url)).collect();
-    let Address { servers, chroot } = Address::parse(&place.server).map_err(Failure::malformed)?;
+    let Address { servers, chroot } = Address::parse(&global.server).map_err(Failure::malformed)?;
     options.chroot = chroot;
     if options.admin.is_empty() {
         match discovery::named(&servers, tls) {
@@ -126,14 +126,14 @@ pub fn top(
         }
     }
     let connector = Connector::new(
-        options.login_file.as_ref().or(place.login_file.as_ref()).map(PathBuf::as_path),
-        place.authorities.as_deref(),
-        place.certificate.as_deref(),
+        options.login_file.as_ref().or(global.login_file.as_ref()).map(PathBuf::as_path),
+        global.authorities.as_deref(),
+        global.certificate.as_deref(),
         READ_TIMEOUT,
     );
     let connector = connector.map_err(|error| Failure::malformed(error.to_string()))?;
     if options.once {
-        let activity = ask(&connector, &options)?;
+        let activity = query_all(&connector, &options)?;
         out.line(view::text(&activity, options.sort, None).trim_end());
         if let Value::Object(fields) = activity.json(options.sort) {
             for (name, value) in fields {
@@ -173,30 +173,30 @@ fn in_background(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(),
 /// What a view that is refreshed waits for.
 enum Input {
     Key(u8),
-    Answer(Result<Activity, Failure>),
+    Response(Result<Activity, Failure>),
 }
 
-/// Asks all servers, and joins their answers. Fails if no server answers.
-fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
-    let Options { depth, seconds, sort, .. } = options;
+/// Queries all servers, and joins their responses. Fails if no server answers.
+fn query_all(connector: &Connector, options: &TopOptions) -> Result<Activity, Failure> {
+    let TopOptions { depth, seconds, sort, .. } = options;
     let chroot = options.chroot.as_deref();
     let top = path::to_server(chroot, &options.path);
-    let question = form_urlencoded::Serializer::new(String::new())
+    let query = form_urlencoded::Serializer::new(String::new())
         .append_pair("path", &top)
         .append_pair("depth", &depth.to_string())
         .append_pair("seconds", &seconds.to_string())
         .append_pair("sort", sort.name())
         .finish();
-    let question = question.as_str();
+    let query = query.as_str();
     let mut all: Option<Activity> = None;
     let mut missing = Vec::new();
     // All at once, because some may not answer.
     thread::scope(|scope| {
-        let ask = |server| move || ask_one(connector, server, question).map_err(|error| format!("{server}: {error}"));
-        let asked: Vec<_> = options.endpoints.iter().map(|server| scope.spawn(ask(server))).collect();
-        for answer in asked {
-            match (answer.join().expect("it does not panic"), &mut all) {
-                (Ok(one), Some(all)) => all.take_in(one),
+        let job = |server| move || query_one(connector, server, query).map_err(|error| format!("{server}: {error}"));
+        let threads: Vec<_> = options.endpoints.iter().map(|server| scope.spawn(job(server))).collect();
+        for thread in threads {
+            match (thread.join().expect("it does not panic"), &mut all) {
+                (Ok(one), Some(all)) => all.merge(one),
                 (Ok(one), None) => all = Some(one),
                 (Err(error), _) => missing.push(error),
             }
@@ -207,8 +207,8 @@ fn ask(connector: &Connector, options: &Options) -> Result<Activity, Failure> {
     Ok(Activity { missing, is_too_deep, ..all.below(chroot) })
 }
 
-fn ask_one(connector: &Connector, server: &Endpoint, question: &str) -> Result<Activity, Box<dyn Error>> {
-    let reply = server.get(connector, &format!("activity?{question}")).map_err(|error| {
+fn query_one(connector: &Connector, server: &Endpoint, query: &str) -> Result<Activity, Box<dyn Error>> {
+    let reply = server.get(connector, &format!("activity?{query}")).map_err(|error| {
         format!("{error}. Is its AdminServer off, or only on its loopback? --admin names another address")
     })?;
     match (reply.status, reply.body["error"].as_str()) {
@@ -222,30 +222,30 @@ fn ask_one(connector: &Connector, server: &Endpoint, question: &str) -> Result<A
     }
 }
 
-/// Shows new figures again and again, until the user ends the command. Another thread asks the servers, so that keys
+/// Shows new metrics again and again, until the user ends the command. Another thread queries the servers, so that keys
 /// work meanwhile.
 fn refresh(
     connector: Connector,
-    mut options: Options,
+    mut options: TopOptions,
     sender: mpsc::Sender<Input>,
     inputs: &mpsc::Receiver<Input>,
-    mut show: impl FnMut(Result<Activity, Failure>, &Options) -> Result<(), Failure>,
+    mut show: impl FnMut(Result<Activity, Failure>, &TopOptions) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let (questions, asked) = mpsc::channel::<Options>();
+    let (requests, queued) = mpsc::channel::<TopOptions>();
     in_background("questions", move || {
-        while let Ok(options) = asked.recv() {
-            let newest = asked.try_iter().last().unwrap_or(options);
-            if sender.send(Input::Answer(ask(&connector, &newest))).is_err() {
+        while let Ok(options) = queued.recv() {
+            let newest = queued.try_iter().last().unwrap_or(options);
+            if sender.send(Input::Response(query_all(&connector, &newest))).is_err() {
                 break;
             }
         }
     })?;
     loop {
-        questions.send(options.clone()).expect("the thread ends later");
+        requests.send(options.clone()).expect("the thread ends later");
         let mut wait = Duration::MAX;
         let input = loop {
             match inputs.recv_timeout(wait) {
-                Ok(Input::Answer(activity)) => show(activity, &options)?,
+                Ok(Input::Response(activity)) => show(activity, &options)?,
                 Ok(Input::Key(key)) => break Some(key),
                 Err(_) => break None,
             }
@@ -266,7 +266,7 @@ fn refresh(
 /// Refreshes the whole screen, and obeys keys.
 fn live(
     connector: Connector,
-    options: Options,
+    options: TopOptions,
     sender: mpsc::Sender<Input>,
     inputs: &mpsc::Receiver<Input>,
 ) -> Result<(), Failure> {

@@ -17,20 +17,20 @@ use crate::config::Config;
 
 impl Routes {
     /// The identities of a request, if they have all permissions on the root. Otherwise, the status and the error.
-    /// `harms` is told whether the tree is that of a new server: see [`Routes::may_do_all`].
+    /// `harms` gets whether the tree is that of a new server: see [`Routes::may_do_all`].
     pub(super) fn authorize(
         &self,
         command: &str,
-        asked: &Request,
+        request: &Request,
         harms: impl FnOnce(bool) -> bool,
     ) -> Result<Vec<Id>, (u16, String)> {
         let refused = |status, why: &str| (status, why.to_owned());
         let header =
-            asked.authorization.as_ref().ok_or_else(|| refused(401, "Auth info is missing for the command"))?;
-        let ids = identities(&self.config, header, asked).ok_or_else(|| refused(401, "Not authenticated"))?;
+            request.authorization.as_ref().ok_or_else(|| refused(401, "Auth info is missing for the command"))?;
+        let ids = identities(&self.config, header, request).ok_or_else(|| refused(401, "Not authenticated"))?;
         let (root, is_new) = self.control.root().map_err(|error| (503, error.to_string()))?;
         let Err(why) = self.may_do_all(&root, &ids, harms(is_new)) else { return Ok(ids) };
-        self.tell_audit(command, &ids, asked, false);
+        self.log_audit_event(command, &ids, request, false);
         Err(match self.has_wrong_password(&root, &ids) {
             true => refused(401, "Not authenticated: wrong password"),
             false => refused(403, why),
@@ -62,11 +62,11 @@ impl Routes {
         })
     }
 
-    pub(super) fn tell_audit(&self, operation: &str, ids: &[Id], asked: &Request, is_done: bool) {
+    pub(super) fn log_audit_event(&self, operation: &str, ids: &[Id], request: &Request, has_succeeded: bool) {
         let Some(audit) = self.telemetry.audit.get() else { return };
-        let result = if is_done { "success" } else { "failure" };
+        let result = if has_succeeded { "success" } else { "failure" };
         let user = audit::users(ids);
-        let ip = Some(asked.client.ip);
+        let ip = Some(request.client.ip);
         (audit.sink.0)(audit::Fields { user: &user, ip, operation, result, ..audit::Fields::default() }.event());
     }
 }
@@ -90,7 +90,7 @@ fn has_all_by_name(list: &AclList, ids: &[Id]) -> bool {
 }
 
 /// The identities that the header `Authorization` proves, or `None`.
-pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) -> Option<Vec<Id>> {
+pub(super) fn identities(config: &Config, authorization: &str, request: &Request) -> Option<Vec<Id>> {
     let parts: Vec<&str> = authorization.split(' ').collect();
     let auth = &config.client_auth;
     let super_id = |is_super: bool| is_super.then(|| Id::new("super", ""));
@@ -100,13 +100,13 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
         }
         ["ip"] | ["ip", _] => {
             let trusts = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
-            let forwarded = if trusts { forwarded_for(asked) } else { None };
-            Some(vec![Id::new("ip", forwarded.unwrap_or_else(|| asked.client.ip.to_string()))])
+            let forwarded = if trusts { forwarded_for(request) } else { None };
+            Some(vec![Id::new("ip", forwarded.unwrap_or_else(|| request.client.ip.to_string()))])
         }
         ["x509"] | ["x509", _] => {
             // The certificate must be valid by the trust store for clients, not by the one for servers.
             let tls = config.client_tls.as_ref()?;
-            let shown = &asked.client.certificates;
+            let shown = &request.client.certificates;
             let mut view = View::new(Arc::clone(&tls.source));
             view.context().verify_chain(shown).ok()?;
             if let Some(revocation) = &tls.revocation
@@ -125,8 +125,8 @@ pub(super) fn identities(config: &Config, authorization: &str, asked: &Request) 
 /// The address that the nearest proxy has appended to `X-Forwarded-For`. The client may have forged all earlier ones.
 ///
 /// Source: `IPAuthenticationProvider.getClientIPAddress`.
-fn forwarded_for(asked: &Request) -> Option<String> {
+fn forwarded_for(request: &Request) -> Option<String> {
     // Some proxies append another header instead.
-    let list = String::from_utf8_lossy(asked.headers.get_all("x-forwarded-for").iter().next_back()?.as_bytes());
+    let list = String::from_utf8_lossy(request.headers.get_all("x-forwarded-for").iter().next_back()?.as_bytes());
     list.trim_end_matches(',').rsplit(',').next().map(|last| last.trim().to_owned())
 }

@@ -1,4 +1,4 @@
-//! The commands `snapshot` and `restore` of the AdminServer: limits and answers.
+//! The commands `snapshot` and `restore` of the AdminServer: limits and responses.
 //! `shard::ordering::backups` does the work.
 //!
 //! Source: `Commands.SnapshotCommand`, `Commands.RestoreCommand`, `RateLimiter`.
@@ -15,7 +15,7 @@ use ringkeeper_storage::snapshot::compression::Compression;
 use ringkeeper_storage::snapshot::snapshot_load::{self, LoadError};
 use serde_json::{Map, json};
 
-use super::commands::finished;
+use super::commands::command_response;
 use crate::admin::Routes;
 use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
 use crate::control::backups::{BACKUP_TIMEOUT, BackupRequest};
@@ -44,13 +44,13 @@ impl CommandLimiter {
             return None;
         }
         state.is_busy = true;
-        Some(CommandPermit { turns: self, began: now })
+        Some(CommandPermit { limiter: self, began: now })
     }
 }
 
 /// Held while a command runs.
 struct CommandPermit<'a> {
-    turns: &'a CommandLimiter,
+    limiter: &'a CommandLimiter,
     began: Instant,
 }
 
@@ -58,35 +58,35 @@ impl CommandPermit<'_> {
     /// The command has succeeded, and the interval counts from its begin. A failed command starts no interval, so that
     /// it can be repeated at once.
     fn mark_succeeded(&self) {
-        self.turns.state.lock().last = Some(self.began);
+        self.limiter.state.lock().last = Some(self.began);
     }
 }
 
 impl Drop for CommandPermit<'_> {
     fn drop(&mut self) {
-        self.turns.state.lock().is_busy = false;
+        self.limiter.state.lock().is_busy = false;
     }
 }
 
 impl Routes {
-    /// Answers `snapshot` or `restore`. Blocks until the command is done.
-    pub(super) fn run_backup_command(&self, command: &'static str, mut asked: Request, now: Instant) -> HttpResponse {
+    /// Handles `snapshot` or `restore`. Blocks until the command is done.
+    pub(super) fn run_backup_command(&self, command: &'static str, mut request: Request, now: Instant) -> HttpResponse {
         let refused = |status, error: Option<&str>| {
-            finished(status, command, Map::new(), error.map_or(Ok(()), |error| Err(error.to_owned())))
+            command_response(status, command, Map::new(), error.map_or(Ok(()), |error| Err(error.to_owned())))
         };
         let is_restore = command == "restore";
-        let ids = match self.authorize(command, &asked, |is_new| is_restore && !is_new) {
+        let ids = match self.authorize(command, &request, |is_new| is_restore && !is_new) {
             Ok(ids) => ids,
             Err((status, why)) => return refused(status, Some(&why)),
         };
-        if asked.upload.is_some() != is_restore {
+        if request.upload.is_some() != is_restore {
             return HttpResponse::text(405, "", "");
         }
         let admin = self.config.admin_server.as_ref().expect("the AdminServer has received this request");
-        let (interval, turns) =
+        let (interval, limiter) =
             if is_restore { (admin.restore, &self.restores) } else { (admin.snapshot, &self.snapshots) };
         let Some(interval) = interval else { return refused(503, None) };
-        let Some(turn) = turns.begin(now, interval) else {
+        let Some(permit) = limiter.begin(now, interval) else {
             let counts = &mut *self.telemetry.backups.lock();
             if is_restore {
                 counts.restores_limited += 1;
@@ -95,35 +95,35 @@ impl Routes {
             }
             return refused(429, None);
         };
-        let answer = match asked.upload.take() {
-            None => self.snapshot(&asked),
+        let response = match request.upload.take() {
+            None => self.snapshot(&request),
             Some(upload) => self.restore(upload),
         };
-        if answer.is_ok() {
-            turn.mark_succeeded();
+        if response.is_ok() {
+            permit.mark_succeeded();
         }
-        self.tell_audit(command, &ids, &asked, answer.is_ok());
-        answer.unwrap_or_else(|why| {
+        self.log_audit_event(command, &ids, &request, response.is_ok());
+        response.unwrap_or_else(|why| {
             tracing::error!("The AdminServer's command {command} failed: {why}");
             refused(500, Some(&why))
         })
     }
 
-    fn snapshot(&self, asked: &Request) -> Result<HttpResponse, String> {
+    fn snapshot(&self, request: &Request) -> Result<HttpResponse, String> {
         let written = self.control.run_backup(BackupRequest::Snapshot);
         let SnapshotFile { zxid, path, .. } = written.inspect_err(|_| self.telemetry.log.snapshot_failed())?;
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (bytes, file) = opened.map_err(|error| format!("{}: {error}", path.display()))?;
         let is_off = |(key, value): &(String, String)| key == "streaming" && !value.eq_ignore_ascii_case("true");
-        let answer = if asked.query.iter().any(is_off) {
-            finished(200, "snapshot", Map::new(), Ok(()))
+        let response = if request.query.iter().any(is_off) {
+            command_response(200, "snapshot", Map::new(), Ok(()))
         } else {
             let content = Content::File(file, bytes);
             HttpResponse { status: 200, content_type: "application/octet-stream", headers: Vec::new(), content }
         };
         Ok(HttpResponse {
             headers: vec![("last_zxid", zxid.to_string()), ("snapshot_size", bytes.to_string())],
-            ..answer
+            ..response
         })
     }
 
@@ -139,7 +139,7 @@ impl Routes {
         }
         self.telemetry.backups.lock().restore_ms.add(begin.elapsed().as_millis() as u64);
         let data = Map::from_iter([("last_zxid".to_owned(), json!(zxid.0))]);
-        Ok(finished(200, "restore", data, Ok(())))
+        Ok(command_response(200, "restore", data, Ok(())))
     }
 }
 
@@ -147,12 +147,12 @@ impl Routes {
 fn load(mut from: impl Read) -> Result<(DataTree, Zxid), String> {
     let mut head = Vec::new();
     let longest = Compression::Snappy.magic().len() as u64;
-    from.by_ref().take(longest).read_to_end(&mut head).map_err(broken_off)?;
+    from.by_ref().take(longest).read_to_end(&mut head).map_err(read_error)?;
     let compressions = [Compression::Gzip, Compression::Snappy];
     let compression = compressions.into_iter().find(|it| head.starts_with(it.magic())).unwrap_or_default();
     let bytes = compression.reader(head.chain(from));
     let decoded = snapshot_load::load(bytes, Zxid::ZERO, |_| {}).map_err(|error| match error {
-        LoadError::Io(error) => broken_off(error),
+        LoadError::Io(error) => read_error(error),
         LoadError::Format(error) => format!("this is not a valid snapshot: {error}"),
     })?;
     let tree = decoded.data_tree.tree();
@@ -163,7 +163,7 @@ fn load(mut from: impl Read) -> Result<(DataTree, Zxid), String> {
     Ok((decoded.data_tree, last))
 }
 
-fn broken_off(error: io::Error) -> String {
+fn read_error(error: io::Error) -> String {
     format!("the snapshot could not be read to its end: {error}")
 }
 
@@ -173,14 +173,14 @@ mod tests {
 
     /// Apache's limiter counts every request.
     #[test]
-    fn one_that_failed_or_came_too_soon_takes_no_turn() {
-        let turns = CommandLimiter::default();
+    fn a_failed_or_refused_command_starts_no_interval() {
+        let limiter = CommandLimiter::default();
         let interval = Duration::from_millis(100);
-        let failed = turns.begin(Instant(1000), interval);
-        assert!(failed.is_some() && turns.begin(Instant(1000), Duration::ZERO).is_none(), "one at a time");
+        let failed = limiter.begin(Instant(1000), interval);
+        assert!(failed.is_some() && limiter.begin(Instant(1000), Duration::ZERO).is_none(), "one at a time");
         drop(failed);
-        turns.begin(Instant(1001), interval).expect("it is free").mark_succeeded();
-        assert!(turns.begin(Instant(1100), interval).is_none());
-        assert!(turns.begin(Instant(1101), interval).is_some());
+        limiter.begin(Instant(1001), interval).expect("it is free").mark_succeeded();
+        assert!(limiter.begin(Instant(1100), interval).is_none());
+        assert!(limiter.begin(Instant(1101), interval).is_some());
     }
 }

@@ -74,70 +74,69 @@ const COMMANDS: [Command; 29] = [
 const JSON: &str = "application/json";
 
 impl Routes {
-    /// Answers a request to the AdminServer. Blocks. `place` is the path of the commands, such as `/commands`.
-    pub fn handle_http(&self, place: &str, now: Instant, wall: WallMs, asked: Request) -> HttpResponse {
-        if let Some(rest) = asked.path.strip_prefix(CONSOLE).filter(|rest| rest.is_empty() || rest.starts_with('/')) {
+    /// Handles a request to the AdminServer. Blocks. `prefix` is the path of the commands, such as `/commands`.
+    pub fn handle_http(&self, prefix: &str, now: Instant, wall: WallMs, request: Request) -> HttpResponse {
+        if let Some(rest) = request.path.strip_prefix(CONSOLE).filter(|rest| rest.is_empty() || rest.starts_with('/')) {
             let rest = rest.to_owned();
-            return self.console.answer(&rest, now, wall, asked);
+            return self.console.handle(&rest, now, wall, request);
         }
-        if asked.path == "/"
-            && place != "/"
+        if request.path == "/"
+            && prefix != "/"
             && self.config.admin_server.as_ref().is_some_and(|admin| admin.console.is_some())
         {
-            let mut answer = HttpResponse::text(302, "", "");
-            answer.headers.push(("location", format!("{CONSOLE}/overview")));
-            return answer;
+            return HttpResponse::redirect(format!("{CONSOLE}/overview"));
         }
-        if let Some(probe) = asked.path.strip_prefix("/health/") {
-            return if asked.upload.is_none() { self.answer_health(probe) } else { HttpResponse::text(405, "", "") };
+        if let Some(probe) = request.path.strip_prefix("/health/") {
+            return if request.upload.is_none() { self.handle_health(probe) } else { HttpResponse::text(405, "", "") };
         }
-        let place = place.trim_end_matches('/');
-        let Some(rest) = asked.path.strip_prefix(place).filter(|rest| rest.is_empty() || rest.starts_with('/')) else {
+        let prefix = prefix.trim_end_matches('/');
+        let Some(rest) = request.path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
+        else {
             return HttpResponse::text(404, "text/html;charset=iso-8859-1", NOT_FOUND);
         };
         let name = rest.trim_start_matches('/');
         if name.is_empty() {
-            let link = |c: &Command| format!("<a href=\"{place}/{0}\">{0}</a>\n<br/>\n", c.name);
+            let link = |c: &Command| format!("<a href=\"{prefix}/{0}\">{0}</a>\n<br/>\n", c.name);
             return HttpResponse::text(200, "", COMMANDS.iter().map(link).collect::<String>());
         }
-        if name == "activity" && asked.upload.is_none() {
-            return self.console.activity_command(&asked, now);
+        if name == "activity" && request.upload.is_none() {
+            return self.console.activity_command(&request, now);
         }
-        if matches!(name, "events" | "diagnostics") && asked.upload.is_none() {
-            return self.console.journal_command(name, &asked);
+        if matches!(name, "events" | "diagnostics") && request.upload.is_none() {
+            return self.console.journal_command(name, &request);
         }
         let known = COMMANDS.iter().find(|command| command.name == name || command.aliases.contains(&name));
         let Some(Command { name: primary, always, .. }) = known else {
-            return finished(200, name, Map::new(), Err(format!("Unknown command: {name}")));
+            return command_response(200, name, Map::new(), Err(format!("Unknown command: {name}")));
         };
         // Any shard can say which transaction clients see.
         let total = self.telemetry.total(0);
         if !always && total.role.is_none() {
-            return finished(200, name, Map::new(), Err(NOT_SERVING.to_owned()));
+            return command_response(200, name, Map::new(), Err(NOT_SERVING.to_owned()));
         }
         if matches!(*primary, "snapshot" | "restore") {
-            return self.run_backup_command(primary, asked, now);
+            return self.run_backup_command(primary, request, now);
         }
         if *primary == shed::NAME {
-            return match self.shed_connections(asked) {
-                Ok(data) => finished(200, primary, data, Ok(())),
-                Err((status, why)) => finished(status, primary, Map::new(), Err(why)),
+            return match self.shed_connections(request) {
+                Ok(data) => command_response(200, primary, data, Ok(())),
+                Err((status, why)) => command_response(status, primary, Map::new(), Err(why)),
             };
         }
-        if asked.upload.is_some() {
+        if request.upload.is_some() {
             return HttpResponse::text(405, "", "");
         }
         if let Some(command) = streamed::Streamed::named(primary) {
             return self.stream(command, primary, now, wall);
         }
         let mut data = Map::new();
-        let result = self.command(primary, &asked, &total, &mut data);
+        let result = self.command(primary, &request, &total, &mut data);
         let status = if result.as_ref().is_err_and(|error| error.is::<QueryError>()) { 503 } else { 200 };
-        finished(status, primary, data, result.map_err(|error| error.to_string()))
+        command_response(status, primary, data, result.map_err(|error| error.to_string()))
     }
 
-    /// Answers `GET /health/<probe>`.
-    fn answer_health(&self, probe: &str) -> HttpResponse {
+    /// Handles `GET /health/<probe>`.
+    fn handle_health(&self, probe: &str) -> HttpResponse {
         let (status, line) = match Probe::named(probe).map(|probe| self.monitor.health(probe)) {
             Some(Ok(line)) => (200, line),
             Some(Err(reason)) => (503, reason),
@@ -149,7 +148,7 @@ impl Routes {
     fn command(
         &self,
         name: &str,
-        asked: &Request,
+        request: &Request,
         total: &Report,
         data: &mut Map<String, Value>,
     ) -> Result<(), Box<dyn Error>> {
@@ -172,7 +171,7 @@ impl Routes {
             }
             "get_trace_mask" => put("tracemask", json!(self.control.trace_mask.load(Relaxed))),
             "set_trace_mask" => {
-                let mask = set_trace_mask(&asked.query)?;
+                let mask = set_trace_mask(&request.query)?;
                 self.control.trace_mask.store(mask, Relaxed);
                 put("tracemask", json!(mask));
             }
@@ -344,7 +343,7 @@ const NOT_FOUND: &str = "<html>\n<head>\n<meta http-equiv=\"Content-Type\" conte
                          </html>\n";
 
 /// Adds the name of the command and the error to the data, in Apache's order.
-pub(super) fn finished(
+pub(super) fn command_response(
     status: u16,
     name: &str,
     mut data: Map<String, Value>,

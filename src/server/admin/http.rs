@@ -40,16 +40,16 @@ mod connection_limits;
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// The path of the console on the AdminServer's port. Fewer of its requests than of commands are answered at a time.
 pub const CONSOLE: &str = "/console";
-/// Answers that are computed at a time. Further requests wait. A snapshot and a restore can take two threads for long,
+/// Requests that are handled at a time. Further requests wait. A snapshot and a restore can take two threads for long,
 /// and the console takes [`CONSOLE_HANDLERS_MAX`] at most, so that health checks always find a free one.
 const HANDLERS_MAX: usize = 6;
 /// See [`HANDLERS_MAX`].
 const CONSOLE_HANDLERS_MAX: usize = 2;
-/// If fewer connections than these are free, each is closed after its answer.
+/// If fewer connections than these are free, each is closed after its response.
 const CONNECTIONS_RESERVED: usize = CONNECTIONS_MAX / 2;
 /// Bytes of a request's head. A longer one is refused with 431.
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// A refused login gets its answer after this pause, so that it takes long to try many passwords.
+/// A refused login gets its response after this pause, so that it takes long to try many passwords.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 /// With HTTPS, this header tells browsers to use only HTTPS for a day, as with Apache.
 const STRICT: &str = "max-age=86400; includeSubDomains";
@@ -82,7 +82,7 @@ pub struct Client {
     pub certificates: Arc<[CertificateDer<'static>]>,
 }
 
-/// An answer.
+/// A response.
 #[derive(Debug)]
 pub struct HttpResponse {
     /// The status.
@@ -119,12 +119,16 @@ pub struct Stream {
 }
 
 impl HttpResponse {
-    /// An answer with a text.
+    /// A response with a text.
     pub fn text(status: u16, content_type: &'static str, text: impl Into<String>) -> HttpResponse {
         HttpResponse { status, content_type, headers: Vec::new(), content: Content::Text(text.into()) }
     }
 
-    /// Answers a scraper. The only path is `/metrics`.
+    pub fn redirect(location: String) -> HttpResponse {
+        HttpResponse { headers: vec![("location", location)], ..HttpResponse::text(302, "", "") }
+    }
+
+    /// Handles a scraper's request. The only path is `/metrics`.
     pub fn metrics(request: &HttpRequest, metrics: impl Fn(Vec<String>) -> Result<String, QueryError>) -> HttpResponse {
         if request.path != "/metrics" {
             return HttpResponse::text(404, "", "");
@@ -135,10 +139,10 @@ impl HttpResponse {
     }
 }
 
-/// Computes an answer. It may block.
+/// Computes a response. It may block.
 pub type Handler = Arc<dyn Fn(HttpRequest) -> HttpResponse + Send + Sync>;
 
-/// A port that is bound and the answers that it gives.
+/// A port that is bound and its handler.
 pub struct Port {
     listener: TcpListener,
     handler: Handler,
@@ -149,8 +153,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// A port on this socket. A connection is closed if its client sends no request, or takes nothing of an answer, for
-    /// `idle`.
+    /// A port on this socket. A connection is closed if its client sends no request, or takes nothing of a response,
+    /// for `idle`.
     pub fn new(socket: impl Into<TcpListener>, idle: Duration, handler: Handler) -> io::Result<Port> {
         let listener = socket.into();
         listener.set_nonblocking(true)?;
@@ -199,7 +203,7 @@ pub fn serve(ports: Vec<Port>) -> io::Result<()> {
 async fn accept(port: Port) -> io::Result<()> {
     let Port { listener, handler, idle, tls, insecure } = port;
     let listener = tokio::net::TcpListener::from_std(listener)?;
-    let crowd = Arc::new(ConnectionLimits::new(CONNECTIONS_MAX, CONSOLE_HANDLERS_MAX));
+    let limits = Arc::new(ConnectionLimits::new(CONNECTIONS_MAX, CONSOLE_HANDLERS_MAX));
     if let Some(tls) = tls.clone() {
         tokio::spawn(reload_stores(tls));
     }
@@ -212,29 +216,29 @@ async fn accept(port: Port) -> io::Result<()> {
                 continue;
             }
         };
-        crowd.make_place();
-        let place = Arc::clone(&crowd.places).acquire_owned().await.expect("it is never closed");
+        limits.make_room();
+        let permit = Arc::clone(&limits.connection_permits).acquire_owned().await.expect("it is never closed");
         let handler = Arc::clone(&handler);
         let tls = tls.clone();
         let insecure = Arc::clone(&insecure);
-        let crowd = Arc::clone(&crowd);
-        let silence = crowd.add();
+        let limits = Arc::clone(&limits);
+        let awaiting = limits.add();
         tokio::spawn(async move {
             let serving = async {
                 let ip = peer.ip().to_canonical();
                 let connection = match tls {
                     None => Ok(Connection::plain(stream, idle)),
-                    Some(tls) => Connection::welcome(stream, idle, &tls).await.inspect(|connection| {
+                    Some(tls) => Connection::negotiate(stream, idle, &tls).await.inspect(|connection| {
                         insecure.fetch_add(u64::from(!connection.is_secured()), Relaxed);
                     }),
                 };
                 match connection {
-                    Ok(connection) => serve_one(connection, ip, handler, idle, crowd, &silence).await,
+                    Ok(connection) => serve_one(connection, ip, handler, idle, limits, &awaiting).await,
                     Err(why) => tracing::info!("Unsuccessful handshake of {ip} with the AdminServer: {why}"),
                 }
             };
-            future::or(serving, silence.end.notified()).await;
-            drop(place);
+            future::or(serving, awaiting.end.notified()).await;
+            drop(permit);
         });
     }
 }
@@ -244,21 +248,21 @@ async fn serve_one(
     ip: IpAddr,
     handler: Handler,
     idle: Duration,
-    crowd: Arc<ConnectionLimits>,
-    silence: &Arc<AwaitingRequest>,
+    limits: Arc<ConnectionLimits>,
+    awaiting: &Arc<AwaitingRequest>,
 ) {
     let is_secured = connection.is_secured();
     let client = Client { ip, certificates: connection.certificates() };
     let service = service_fn(move |request| {
-        silence.is_over.store(true, Relaxed);
+        awaiting.is_over.store(true, Relaxed);
         let handler = Arc::clone(&handler);
         let client = client.clone();
-        let crowd = Arc::clone(&crowd);
+        let limits = Arc::clone(&limits);
         async move {
             let is_of_console = request.uri().path().starts_with(CONSOLE);
-            let turns = is_of_console.then(|| Arc::clone(&crowd.console_answers));
-            let mut response = answer(handler, client, request, idle, turns).await;
-            if crowd.places.available_permits() < CONNECTIONS_RESERVED {
+            let permits = is_of_console.then(|| Arc::clone(&limits.console_permits));
+            let mut response = handle(handler, client, request, idle, permits).await;
+            if limits.connection_permits.available_permits() < CONNECTIONS_RESERVED {
                 response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             if is_secured {
@@ -278,12 +282,12 @@ async fn serve_one(
 }
 
 /// Handles a request. With `permits`, the request waits for a permit first.
-async fn answer(
+async fn handle(
     handler: Handler,
     client: Client,
     request: Request<Incoming>,
     idle: Duration,
-    turns: Option<Arc<Semaphore>>,
+    permits: Option<Arc<Semaphore>>,
 ) -> Response<Body> {
     if request.version() == Version::HTTP_11 && !request.headers().contains_key(header::HOST) {
         return status(StatusCode::BAD_REQUEST);
@@ -304,31 +308,31 @@ async fn answer(
     let parsed = parse_request(&request, client, is_post.then_some(upload));
     let has_login = parsed.authorization.is_some();
     let work = async {
-        let turn = match turns {
-            Some(turns) => turns.acquire_owned().await.ok(),
+        let permit = match permits {
+            Some(permits) => permits.acquire_owned().await.ok(),
             None => None,
         };
         // The permit is held as long as the work lasts, even if the client hangs up.
         let job = move || {
-            let _turn = turn;
+            let _turn = permit;
             handler(parsed)
         };
         tokio::task::spawn_blocking(job).await
     };
     let body = async {
         if is_post {
-            sender.bring(request.into_body(), idle).await;
+            sender.forward(request.into_body(), idle).await;
         }
-        // This future never ends, so that the other one gives the answer.
+        // This future never ends, so that the other one gives the response.
         std::future::pending().await
     };
-    let Ok(answer) = future::or(work, body).await else {
+    let Ok(response) = future::or(work, body).await else {
         return status(StatusCode::INTERNAL_SERVER_ERROR);
     };
-    if has_login && matches!(answer.status, 401 | 403) {
+    if has_login && matches!(response.status, 401 | 403) {
         tokio::time::sleep(REFUSED_PAUSE).await;
     }
-    encode_response(answer, is_post).await
+    encode_response(response, is_post).await
 }
 
 fn parse_request(request: &Request<Incoming>, client: Client, upload: Option<Upload>) -> HttpRequest {
@@ -344,8 +348,8 @@ fn parse_request(request: &Request<Incoming>, client: Client, upload: Option<Upl
 }
 
 /// Waits for the first piece of a streamed body, because the status depends on it.
-async fn encode_response(answer: HttpResponse, is_post: bool) -> Response<Body> {
-    let HttpResponse { status: mut code, content_type, headers, mut content } = answer;
+async fn encode_response(response: HttpResponse, is_post: bool) -> Response<Body> {
+    let HttpResponse { status: mut code, content_type, headers, mut content } = response;
     let mut response = Response::new(loop {
         break match content {
             Content::Text(text) => Body::Text(text.into()),

@@ -53,6 +53,6 @@ impl Routes {
     /// Starts the threads that record what the console shows.
     pub fn record(self: &Arc<Routes>) -> io::Result<()> {
         let routes = Arc::clone(self);
-        self.telemetry.record(&self.config.snapshot_dir(), move || routes.console.tidy())
+        self.telemetry.record(&self.config.snapshot_dir(), move || routes.console.evict_expired())
     }
 }

@@ -6,12 +6,12 @@ use ringkeeper_core::tree::rate_limit::RateLimit;
 use ringkeeper_core::types::Instant;
 use serde_json::{Value, json};
 
-/// Most limits in an answer.
+/// Most limits in a response.
 const LIMITS_SHOWN_MAX: usize = 100;
 
 /// The limits of clients and subtrees, first those that are reached. `visible` gives the part of a path that may be
 /// shown.
-pub fn told(of_clients: &[ClientRateLimit], tree: &Tree, now: Instant, visible: impl Fn(&str) -> String) -> Value {
+pub fn to_json(of_clients: &[ClientRateLimit], tree: &Tree, now: Instant, visible: impl Fn(&str) -> String) -> Value {
     let of_clients = of_clients.iter().map(|limit| (limit.to_string(), &limit.rate));
     let of_subtrees = tree.rates().into_iter().flat_map(|rates| rates.iter());
     let all = of_clients.chain(of_subtrees.map(|(path, rate)| (visible(path), rate)));

@@ -139,7 +139,7 @@ impl Control {
     pub(crate) fn write(&self, ip: IpAddr, logins: &[Vec<u8>], write: &Write) -> Result<ReplyHeader, NoReply> {
         let (replies, receiver) = mpsc::channel();
         let requests = BytesMut::from(&*requests(logins, write));
-        // The list has at most one client for each answer of the console that is computed: see
+        // The list has at most one client for each response of the console that is computed: see
         // `http::CONSOLE_HANDLERS_MAX`.
         self.in_process_clients.lock().push(InProcessClient { ip, requests, replies });
         let deadline = std::time::Instant::now() + WRITE_TIMEOUT;

@@ -77,7 +77,7 @@ impl Monitor {
     /// measures.
     pub(crate) fn ensemble_now(&self) -> Value {
         let sample = self.sample();
-        let admin = self.admin_place();
+        let admin = self.admin_address();
         let Sample { order, total, .. } = &sample;
         let Some(view) = self.members_view(&sample) else {
             let Assessment { problems, remarks, .. } = self.assess(&sample);
@@ -93,13 +93,13 @@ impl Monitor {
         };
         let health = view.assess();
         let members = view.members.iter().map(|member| {
-            let mut told = view.member(member);
+            let mut fields = view.member(member);
             let link = order.learners.iter().find(|(sid, _)| *sid == member.id).map(|(_, link)| link);
             if let Some(link) = link.and_then(|link| self.telemetry.learner_links.lock().get(link).cloned()) {
-                told["since"] = link.since.0.into();
-                told["remote"] = link.remote.into();
+                fields["since"] = link.since.0.into();
+                fields["remote"] = link.remote.into();
             }
-            told
+            fields
         });
         json!({
             "role": total.role,
@@ -124,10 +124,10 @@ impl Monitor {
     /// its host with the port of this server.
     pub(crate) fn admin_servers(&self) -> Vec<Value> {
         let Some(membership) = self.membership_in(&self.sample().order) else { return Vec::new() };
-        let news = self.last_statuses();
-        let own = self.admin_place();
+        let statuses = self.last_statuses();
+        let own = self.admin_address();
         let member = |member: &Member| {
-            let place = news.get(&member.id).and_then(MemberStatus::admin_or_console).or(own.as_ref());
+            let place = statuses.get(&member.id).and_then(MemberStatus::admin_or_console).or(own.as_ref());
             json!({"id": member.id.0, "url": place.map(|place| admin_url(member, place))})
         };
         membership.members().map(member).collect()
@@ -529,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn news_from_a_silent_leader_does_not_count() {
+    fn gossip_from_a_silent_leader_does_not_count() {
         check(|view| view.note_leader_silence(LAG_MAX_MS), Some(1), None);
         let problem = Some("Server 3 leads, but has been silent for 5.5 s.");
         check(|view| view.note_leader_silence(2500), None, None);

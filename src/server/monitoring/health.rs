@@ -13,10 +13,10 @@ pub mod socket;
 
 /// A thread that has done nothing for this time hangs, because it has work every 100 ms.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// A learner that has been behind its leader for this time is not ready, because its answers are old.
+/// A learner that has been behind its leader for this time is not ready, because its responses are old.
 const BEHIND_MAX_MS: u64 = 10_000;
 
-/// How the answer to [`Probe::Ready`] begins. The role of the server follows.
+/// How the response to [`Probe::Ready`] begins. The role of the server follows.
 pub const READY: &str = "ready: ";
 
 /// A health check.

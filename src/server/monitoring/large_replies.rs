@@ -37,13 +37,13 @@ const NAMES_SAMPLED: usize = 256;
 pub(super) struct ReplyCheck {
     /// When the tree was scanned, and its version.
     scanned: Option<(Instant, Zxid)>,
-    long_lists: Vec<Reply>,
+    long_lists: Vec<ReplySize>,
     /// The paths that have been logged, each with whether it was a problem, and whether it exceeded the default.
     logged: BTreeSet<(String, bool, bool)>,
 }
 
 #[derive(Clone)]
-struct Reply {
+struct ReplySize {
     path: String,
     kind: ReplyKind,
     bytes: usize,
@@ -66,15 +66,15 @@ impl ReplyCheck {
         }
         let sent = total.large_replies.iter();
         let sent =
-            sent.map(|it| Reply { path: it.path.clone(), kind: it.kind, bytes: it.bytes, client: Some(it.client) });
+            sent.map(|it| ReplySize { path: it.path.clone(), kind: it.kind, bytes: it.bytes, client: Some(it.client) });
         // Clients of a site that has raised the server's limit are taken to have the same one.
         let limit = CLIENT_REPLY_BYTES_MAX.max(config.max_buffer_bytes as usize);
-        let mut replies: Vec<Reply> =
+        let mut replies: Vec<ReplySize> =
             sent.chain(self.long_lists.iter().cloned()).filter(|it| it.is_notable(limit)).collect();
         replies.sort_by_key(|reply| std::cmp::Reverse((reply.client.is_some(), reply.bytes)));
         let before = std::mem::take(&mut self.logged);
         let mut paths = BTreeSet::new();
-        let finding = |reply: &Reply| {
+        let finding = |reply: &ReplySize| {
             let key = (reply.path.clone(), reply.is_problem(limit), reply.bytes > CLIENT_REPLY_BYTES_MAX);
             if !before.contains(&key) {
                 let client = reply.client.map_or("an estimate".to_owned(), |client| format!("sent to {client}"));
@@ -93,7 +93,7 @@ impl ReplyCheck {
     }
 }
 
-impl Reply {
+impl ReplySize {
     fn is_notable(&self, limit: usize) -> bool {
         self.bytes >= limit / 2 || self.bytes > CLIENT_REPLY_BYTES_MAX
     }
@@ -124,7 +124,7 @@ impl Reply {
 }
 
 /// The znodes whose list of children is a large reply.
-fn long_lists(tree: &Tree) -> Vec<Reply> {
+fn long_lists(tree: &Tree) -> Vec<ReplySize> {
     let mut found = Vec::new();
     let mut left = SCANNED_MAX;
     let mut parents = vec![(String::new(), tree.root())];
@@ -138,7 +138,7 @@ fn long_lists(tree: &Tree) -> Vec<Reply> {
             let path = if path.is_empty() { "/" } else { &path }.to_owned();
             let bytes = sample * count / names;
             if bytes >= LARGE_REPLY_BYTES {
-                found.push(Reply { path, kind: ReplyKind::Children, bytes, client: None });
+                found.push(ReplySize { path, kind: ReplyKind::Children, bytes, client: None });
             }
         }
         if znode.approximate_descendant_count() >= count + CHILDREN_MIN {

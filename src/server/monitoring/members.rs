@@ -71,7 +71,7 @@ pub struct MemberStatus {
     pub led: Option<LeaderView>,
     /// Sessions whose clients the server looks for.
     #[serde(rename = "asked")]
-    pub asked: BTreeSet<i64>,
+    pub wanted_sessions: BTreeSet<i64>,
     /// Addresses of its clients that others look for.
     #[serde(rename = "told")]
     pub client_addresses: BTreeMap<i64, String>,
@@ -185,7 +185,7 @@ impl Monitor {
         let texts = |problems: &[Finding]| problems.iter().map(|problem| problem.what.clone()).collect();
         let Some(ensemble) = &self.config.ensemble else { return journal.problems(texts(&own.problems), None) };
         let others = self.statuses();
-        let wanted = others.values().flat_map(|status| status.asked.iter().copied().map(SessionId));
+        let wanted = others.values().flat_map(|status| status.wanted_sessions.iter().copied().map(SessionId));
         let wanted: Vec<_> = wanted.take(ADDRESSES_MAX).collect();
         // The other members repeat a lookup that gets no reply.
         if !wanted.is_empty()
@@ -214,26 +214,26 @@ impl Monitor {
         own.problems.extend(common.unwrap_or_default());
         own.problems.truncate(PROBLEMS_MAX);
         own.remarks.truncate(PROBLEMS_MAX);
-        let asked: BTreeSet<i64> = {
+        let wanted_sessions: BTreeSet<i64> = {
             let lookups = &mut *self.lookups.lock();
             lookups.retain(|_, since| since.elapsed() < LOOKUP_AGE_MAX);
             lookups.keys().map(|id| id.0).collect()
         };
-        let mut news = MemberStatus { asked, ..own };
-        let json = |news: &MemberStatus| serde_json::to_string(news).expect("it has only texts as keys");
-        let room = self.gossip.text_bytes_max().saturating_sub(json(&news).len() + r#","events":[]"#.len());
+        let mut status = MemberStatus { wanted_sessions, ..own };
+        let json = |status: &MemberStatus| serde_json::to_string(status).expect("it has only texts as keys");
+        let room = self.gossip.text_bytes_max().saturating_sub(json(&status).len() + r#","events":[]"#.len());
         let room = room.min(EVENTS_BYTES_MAX / (others.len() + 1));
-        let received = others.into_iter().map(|(id, news)| (id, news.events)).collect();
-        news.events = journal.exchange(received, news.role.is_some(), room);
-        let mut text = json(&news);
+        let received = others.into_iter().map(|(id, status)| (id, status.events)).collect();
+        status.events = journal.exchange(received, status.role.is_some(), room);
+        let mut text = json(&status);
         if text.len() > self.gossip.text_bytes_max() {
             // The state of the server matters most.
-            news.problems.clear();
-            news.remarks.clear();
-            news.settings.clear();
-            news.client_addresses.clear();
-            news.client_watches.clear();
-            text = json(&news);
+            status.problems.clear();
+            status.remarks.clear();
+            status.settings.clear();
+            status.client_addresses.clear();
+            status.client_watches.clear();
+            text = json(&status);
         }
         self.gossip.publish(ensemble.my_id, wall_ms(), &text);
     }
@@ -256,8 +256,8 @@ impl Monitor {
             watches: Some(total.watches),
             local_sessions: order.local_sessions,
             uptime_ms: Some(self.telemetry.start.elapsed().as_millis() as u64),
-            console: self.console_place(),
-            admin: self.admin_place(),
+            console: self.console_address(),
+            admin: self.admin_address(),
             segment_bytes: Some(self.config.log.segment_bytes),
             is_quorum_certificate_expired: certificate.is_some_and(|it| !it.is_pinned && it.end <= wall_ms() / 1000),
             lag_ms: total.role.map(|_| of_log.copied().unwrap_or(order.behind_ms)),
@@ -268,7 +268,7 @@ impl Monitor {
             clocks_ahead_ms: self.gossip.clocks_ahead_ms().into_iter().map(|(id, ms)| (id.0, ms)).collect(),
             disks,
             restore_window_seconds: self.restore_window_seconds(),
-            led: self.led(sample),
+            led: self.leader_view(sample),
             ..MemberStatus::default()
         }
     }
@@ -284,13 +284,13 @@ impl Monitor {
     }
 
     /// How to open the console of this server, if it has one.
-    pub(crate) fn console_place(&self) -> Option<ConsoleAddress> {
+    pub(crate) fn console_address(&self) -> Option<ConsoleAddress> {
         self.config.admin_server.as_ref()?.console.as_ref()?;
-        self.admin_place()
+        self.admin_address()
     }
 
     /// The same for its AdminServer, with or without a console.
-    pub(super) fn admin_place(&self) -> Option<ConsoleAddress> {
+    pub(super) fn admin_address(&self) -> Option<ConsoleAddress> {
         let admin = self.config.admin_server.as_ref()?;
         let has_login = admin.console.as_ref().is_some_and(|console| console.login.is_some());
         let port = Some(self.admin_port.load(Relaxed)).filter(|port| *port > 0)?;
@@ -298,7 +298,7 @@ impl Monitor {
     }
 
     /// `None` unless this server leads, and its ordering shard has replied.
-    pub(crate) fn led(&self, Sample { order, total, .. }: &Sample) -> Option<LeaderView> {
+    pub(crate) fn leader_view(&self, Sample { order, total, .. }: &Sample) -> Option<LeaderView> {
         if total.role != Some("leader") || order.membership.is_none() {
             return None;
         }
@@ -333,7 +333,7 @@ impl Monitor {
         statuses: &BTreeMap<ServerId, MemberStatus>,
     ) -> Option<LeaderView> {
         let leader = ServerId(self.telemetry.leader.load(Relaxed));
-        self.led(sample).or_else(|| {
+        self.leader_view(sample).or_else(|| {
             // Without a role, this server follows nobody.
             sample.total.role?;
             statuses.get(&leader)?.led.clone()
@@ -355,10 +355,10 @@ impl Monitor {
             })
             .collect();
         let missing: BTreeSet<SessionId> = sessions.iter().filter(|id| !found.contains_key(*id)).copied().collect();
-        for (server, news) in self.statuses() {
-            for (id, address) in news.client_addresses {
+        for (server, status) in self.statuses() {
+            for (id, address) in status.client_addresses {
                 if missing.contains(&SessionId(id)) {
-                    let watches = news.client_watches.get(&id).copied();
+                    let watches = status.client_watches.get(&id).copied();
                     found.insert(SessionId(id), ClientLocation { server: Some(server), address, watches });
                 }
             }
@@ -372,7 +372,7 @@ impl Monitor {
         Ok(found)
     }
 
-    /// The reply to `memb`: the ensemble as one JSON object in one line. Everybody may ask, so it names no
+    /// The reply to `memb`: the ensemble as one JSON object in one line. Everybody may read it, so it names no
     /// directories.
     pub(crate) fn members_text(&self) -> String {
         let mut ensemble = self.ensemble_now();

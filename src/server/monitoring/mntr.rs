@@ -24,7 +24,7 @@ use super::finding::Concern;
 use super::quotas::{Quotas, Sums};
 use crate::telemetry::metrics::{BackupCounts, LogReading};
 
-/// The data from which the figures are made.
+/// The data from which the metrics are made.
 pub struct MetricsSnapshot<'a> {
     /// Of this server and its ensemble.
     pub health: &'a Assessment,
@@ -50,7 +50,7 @@ pub struct MetricsSnapshot<'a> {
     pub connections: usize,
     /// Requests without a reply.
     pub outstanding: usize,
-    /// Clients with a write that waits because of a limit of rate.
+    /// Clients with a write that waits because of a rate limit.
     pub slowed: usize,
     /// As Apache counts them.
     pub znodes: usize,
@@ -186,17 +186,17 @@ impl Value {
     }
 }
 
-/// One of the figures for [`Sink::by_key`].
+/// One of the metrics for [`Sink::by_key`].
 pub struct Part<'a> {
-    /// The subject of the figure, such as the id of a server.
+    /// The subject of the metric, such as the id of a server.
     pub key: Cow<'a, str>,
-    /// The figure without quantiles.
+    /// The metric without quantiles.
     pub summary: Summary,
-    /// The figure with quantiles, if they are known.
+    /// The metric with quantiles, if they are known.
     pub latency: Option<&'a Latency>,
 }
 
-/// Receives figures.
+/// Receives metrics.
 pub trait Sink {
     /// A text.
     fn text(&mut self, name: &str, value: &str);
@@ -224,7 +224,7 @@ pub trait Sink {
     }
     /// A summary whose quantiles Apache keeps.
     fn latency(&mut self, name: &str, latency: &Latency);
-    /// A figure with one value for each subject, with or without quantiles.
+    /// A metric with one value for each subject, with or without quantiles.
     fn by_key(&mut self, name: &str, parts: &[Part<'_>]) {
         for Part { key, summary, latency } in parts {
             match latency {
@@ -233,7 +233,7 @@ pub trait Sink {
             }
         }
     }
-    /// A figure that Apache's server does not have.
+    /// A metric that Apache's server does not have.
     fn own(&mut self, name: &str, value: Value);
     /// Such a metric for each subject.
     fn own_by_key(&mut self, name: &str, values: &[(String, Value)]) {
@@ -241,7 +241,7 @@ pub trait Sink {
             self.own(&format!("{name}_{key}"), *value);
         }
     }
-    /// Such a figure that only grows.
+    /// Such a metric that only grows.
     fn own_counter(&mut self, name: &str, value: u64) {
         self.own(name, value.into());
     }
@@ -273,8 +273,8 @@ fn histogram_of_ms(sink: &mut impl Sink, name: &str, ms: &Latency) {
     sink.own_histogram(name, &within, ms.summary.count, ms.summary.sum as f64 / 1e3);
 }
 
-/// Figures that `mntr` has only on a server of an ensemble.
-fn tell_of_ensemble(status: &Status, sink: &mut impl Sink) {
+/// Metrics that `mntr` has only on a server of an ensemble.
+fn emit_ensemble(status: &Status, sink: &mut impl Sink) {
     sink.text(
         "peer_state",
         match status.mode {
@@ -306,7 +306,7 @@ fn tell_of_ensemble(status: &Status, sink: &mut impl Sink) {
 }
 
 /// What is unknown is left out.
-fn tell_health(health: &Assessment, sink: &mut impl Sink) {
+fn emit_health(health: &Assessment, sink: &mut impl Sink) {
     let count = |count: usize| Value::Int(count as i128);
     sink.own("problems", count(health.problems.len()));
     sink.own("problems_urgent", count(health.problems.len()));
@@ -327,7 +327,7 @@ fn tell_health(health: &Assessment, sink: &mut impl Sink) {
 }
 
 /// Counters of an ensemble. On a standalone server they are 0.
-fn tell_counts(counts: Counts, sink: &mut impl Sink) {
+fn emit_counts(counts: Counts, sink: &mut impl Sink) {
     for (name, count) in [
         ("proposal_count", counts.proposals),
         ("commit_count", counts.commits),
@@ -346,7 +346,7 @@ fn tell_counts(counts: Counts, sink: &mut impl Sink) {
 }
 
 /// Quotas by top-level znode.
-fn tell_quotas(quotas: &Quotas, sink: &mut impl Sink) {
+fn emit_quotas(quotas: &Quotas, sink: &mut impl Sink) {
     fn one_of(sums: &Sums, at: usize) -> Vec<(&str, Value)> {
         sums.iter().map(|(name, sum)| (&**name, Value::Int(sum[at].into()))).collect()
     }
@@ -357,7 +357,7 @@ fn tell_quotas(quotas: &Quotas, sink: &mut impl Sink) {
 }
 
 /// Requests that wait behind writes in the connections of clients.
-fn tell_queues(queues: &QueueMetrics, sink: &mut impl Sink) {
+fn emit_queues(queues: &QueueMetrics, sink: &mut impl Sink) {
     sink.median("pending_session_queue_size", &queues.cnxns);
     for (name, summary) in [
         ("commit_commit_proc_req_queued", &queues.commits),
@@ -374,8 +374,8 @@ fn tell_queues(queues: &QueueMetrics, sink: &mut impl Sink) {
     }
 }
 
-/// How long the start took. As with Apache, there are no figures of the log if it had no transactions to read.
-fn tell_start(took: Option<RecoveryTimes>, sink: &mut impl Sink) {
+/// How long the start took. As with Apache, there are no metrics of the log if it had no transactions to read.
+fn emit_start(took: Option<RecoveryTimes>, sink: &mut impl Sink) {
     let one = |value: Option<u64>| {
         let mut summary = Summary::default();
         if let Some(value) = value {
@@ -392,7 +392,7 @@ fn tell_start(took: Option<RecoveryTimes>, sink: &mut impl Sink) {
 }
 
 /// Latencies of an ensemble. A standalone server has none.
-fn tell_times(times: &Times, sink: &mut impl Sink) {
+fn emit_times(times: &Times, sink: &mut impl Sink) {
     sink.median("unavailable_time", &times.unavailable);
     sink.median("leader_unavailable_time", &times.leader_unavailable);
     sink.median("follower_sync_time", &times.follower_syncs);
@@ -403,22 +403,22 @@ fn tell_times(times: &Times, sink: &mut impl Sink) {
 }
 
 impl MetricsSnapshot<'_> {
-    /// One line a figure: its name, a tab, its value.
+    /// One line a metric: its name, a tab, its value.
     pub fn text(&self) -> String {
         let mut lines = Lines(String::new());
-        self.tell(&mut lines);
+        self.emit(&mut lines);
         lines.0
     }
 
     /// The same as an object, without `zk_` before the names.
     pub fn json(&self) -> Map<String, serde_json::Value> {
         let mut object = Object(Map::new());
-        self.tell(&mut object);
+        self.emit(&mut object);
         object.0
     }
 
-    /// Passes all figures to `sink`, in the order of `mntr`.
-    pub fn tell(&self, sink: &mut impl Sink) {
+    /// Passes all metrics to `sink`, in the order of `mntr`.
+    pub fn emit(&self, sink: &mut impl Sink) {
         self.emit_gauges(sink);
         self.emit_counters(sink);
         self.emit_summaries(sink);
@@ -431,7 +431,7 @@ impl MetricsSnapshot<'_> {
         sink.text("version", self.version);
         sink.text("server_state", self.role);
         if let Some(status) = self.status {
-            tell_of_ensemble(status, sink);
+            emit_ensemble(status, sink);
         }
         sink.gauge("ephemerals_count", Value::Int(self.ephemerals as i128));
         sink.gauge("num_alive_connections", Value::Int(self.connections as i128));
@@ -466,7 +466,7 @@ impl MetricsSnapshot<'_> {
         sink.gauge("uptime", Value::Int(self.uptime_ms as i128));
         sink.gauge("non_mtls_local_conn_count", c.plain_local.into());
         sink.gauge("non_mtls_remote_conn_count", c.plain_remote.into());
-        tell_quotas(self.quotas, sink);
+        emit_quotas(self.quotas, sink);
         sink.counter_by_key("quota_exceeded_error_per_namespace", self.quota_refusals);
         let (handshakes, exceeded) = self.handshakes;
         sink.gauge("outstanding_tls_handshake", u64::from(handshakes).into());
@@ -511,7 +511,7 @@ impl MetricsSnapshot<'_> {
         sink.counter("restore_rate_limited_count", backups.restores_limited);
         sink.counter("restore_error_count", backups.restore_errors);
         sink.counter("stale_sessions_expired", self.counts.expired_sessions + self.log.expired_sessions);
-        tell_counts(self.counts, sink);
+        emit_counts(self.counts, sink);
         for name in &ABSENT_COUNTERS {
             sink.counter(name, 0);
         }
@@ -532,12 +532,12 @@ impl MetricsSnapshot<'_> {
         sink.median("sync_processor_batch_size", &self.log.txns_per_flush);
         sink.median("sync_processor_queue_size", &self.log.txns_per_flush);
         sink.median("snapshottime", &self.log.snapshot_ms);
-        tell_start(self.log.loading, sink);
+        emit_start(self.log.loading, sink);
         sink.median("election_time", &self.elections);
         sink.summary("connection_token_deficit", &self.token_deficits);
         sink.median("prep_process_time", &Latency::of_us(&self.log.turns.order_us));
         sink.median("prep_processor_queue_size", &self.log.turns.per_turn);
-        tell_queues(&c.queues, sink);
+        emit_queues(&c.queues, sink);
         let publish_ms = Latency::of_us(&self.log.publish_us);
         sink.median("commit_process_time", &publish_ms);
         sink.median("write_batch_time_in_commit_processor", &publish_ms);
@@ -586,7 +586,7 @@ impl MetricsSnapshot<'_> {
         sink.latency("sync_processor_queue_and_flush_time_ms", &durable_ms);
         // A member acknowledges a proposal as soon as it is flushed.
         sink.latency("proposal_ack_creation_latency", if self.times.is_some() { &durable_ms } else { &none });
-        tell_times(self.times.unwrap_or(&Times::default()), sink);
+        emit_times(self.times.unwrap_or(&Times::default()), sink);
         for name in &ABSENT_LATENCIES {
             sink.latency(name, &none);
         }
@@ -596,7 +596,7 @@ impl MetricsSnapshot<'_> {
     fn emit_own(&self, sink: &mut impl Sink) {
         let c = self.counters;
         sink.own("serving", u64::from(!matches!(self.role, "" | "read-only")).into());
-        tell_health(self.health, sink);
+        emit_health(self.health, sink);
         if let Some(id) = self.server_id {
             sink.own("server_id", Value::Int(id.into()));
         }
@@ -647,7 +647,7 @@ impl MetricsSnapshot<'_> {
 struct Lines(String);
 
 impl Lines {
-    /// Leaves a figure out if it is named after a znode whose name would break the line.
+    /// Leaves a metric out if it is named after a znode whose name would break the line.
     fn put(&mut self, name: &str, value: impl Display) {
         if name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             let _ = writeln!(self.0, "zk_{name}\t{value}");

@@ -104,7 +104,7 @@ impl Monitor {
     pub fn metrics(&self, wanted: Vec<String>, of_process: bool) -> Result<String, QueryError> {
         self.with_metrics(0, |metrics| {
             let mut out = Exposition::new(wanted);
-            metrics.tell(&mut out);
+            metrics.emit(&mut out);
             let has_jmx_names = self.config.metrics_port.as_ref().is_some_and(|port| port.has_jmx_names);
             if has_jmx_names {
                 jmx::expose(&mut out, &self.config, metrics.role, &metrics.json());
@@ -172,7 +172,7 @@ impl Monitor {
             certificate: self.first_certificate(),
             has_digest_mismatch: order.has_digest_mismatch,
             server_id: self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
-            admin: self.admin_place().map(|place| (place.port, place.secured)),
+            admin: self.admin_address().map(|place| (place.port, place.secured)),
             pauses: cloned(&telemetry.pauses).1,
             log: telemetry.log.read(),
             quotas: &quotas,

@@ -119,13 +119,13 @@ impl Monitor {
         } else {
             return None;
         };
-        let step = self.way_to_free(disk);
+        let step = self.cleanup_advice(disk);
         let remedy = format!("{step}, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.");
         Some(Finding::problem(Concern::DiskSpace, what, &remedy))
     }
 
     /// A purge keeps several snapshots. So it is advised only if it removes a good part of the old files on this disk.
-    fn way_to_free(&self, disk: &Disk) -> String {
+    fn cleanup_advice(&self, disk: &Disk) -> String {
         let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         let word = |path: &Path| shell_word(&absolute(path).to_string_lossy()).into_owned();
         let old_files = |keep| {

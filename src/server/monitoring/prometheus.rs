@@ -14,7 +14,7 @@ use crate::process::memory;
 /// The content type that scrapers expect.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The text with the requested figures.
+/// The text with the requested metrics.
 pub struct Exposition {
     text: String,
     /// `name[]` of the request; empty for all.
@@ -32,7 +32,7 @@ impl Exposition {
         self.text
     }
 
-    /// The figures of the process, which Apache's provider takes from the system too.
+    /// The metrics of the process, which Apache's provider takes from the system too.
     pub fn process(&mut self, process: &Process) {
         self.sample("process_cpu_seconds_total", "counter", process.cpu_seconds);
         self.sample("process_start_time_seconds", "gauge", process.start_seconds);
@@ -203,7 +203,7 @@ fn quantiles(latency: &Latency) -> [(&'static str, f64); 3] {
     [("0.5", p50), ("0.9", p90), ("0.99", p99)]
 }
 
-/// Figures of this process that the system knows.
+/// Metrics of this process that the system knows.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Process {
     /// Seconds that all threads have used so far.
@@ -229,7 +229,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Reads `/proc/self`. Figures that cannot be read are 0.
+    /// Reads `/proc/self`. Metrics that cannot be read are 0.
     pub fn read(open_files: u64, open_files_max: u64, start_seconds: f64) -> Process {
         let read = |name: &str| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
         // The name in parentheses can contain blanks. The fields after it are counted from 0: the state is 0, utime 11

@@ -7,7 +7,7 @@
 //! clients.
 //!
 //! `GET /console/api/activity`, and `GET /commands/activity` for programs on other machines, respond with
-//! [`Activity::told`]:
+//! [`Activity::to_json`]:
 //!
 //! ```json
 //! {"seconds": 10, "writes_per_second": 1200.5, "bytes_per_second": 180075.0, "reads_per_second": 300.0,
@@ -68,9 +68,9 @@ const PAIRS_MAX: usize = 256;
 const SLICES_MAX: usize = 60;
 /// Single writes of each kind that are kept.
 const LATEST_MAX: usize = 500;
-/// Single writes in an answer.
+/// Single writes in a response.
 const LATEST_SHOWN_MAX: usize = 100;
-/// Rows in each list of an answer.
+/// Rows in each list of a response.
 const ROWS_MAX: usize = 100;
 
 /// See the module.
@@ -99,7 +99,7 @@ struct ActivityCounts {
     seconds: VecDeque<TimeBucket>,
     minutes: VecDeque<TimeBucket>,
     /// Seconds since the last whole minute.
-    young: usize,
+    seconds_in_minute: usize,
     /// By kind, so that frequent ones do not drive out the others.
     latest: BTreeMap<&'static str, VecDeque<Write>>,
 }
@@ -118,13 +118,15 @@ struct TimeBucket {
     all: u64,
 }
 
+/// The sum of a session, the count of its busiest path, and that path.
+type SessionTotal<'a> = (Count, Count, &'a str);
+
 /// The sums of a [`TimeBucket`] for one query. Each list has the busiest first.
 struct Totals<'a> {
     all: Count,
     /// Each with whether there is activity one level deeper.
     paths: Vec<(String, (Count, bool))>,
-    /// Each with its sum, the count of its busiest path, and that path.
-    sessions: Vec<(Option<SessionId>, (Count, Count, &'a str))>,
+    sessions: Vec<(Option<SessionId>, SessionTotal<'a>)>,
     addresses: Vec<(String, Count)>,
 }
 
@@ -144,7 +146,7 @@ impl Count {
         self.read_bytes += other.read_bytes;
     }
 
-    /// The figure that rows are sorted by.
+    /// The metric that rows are sorted by.
     fn at(&self, sort: Sort) -> f64 {
         match sort {
             Sort::Writes => self.writes,
@@ -153,7 +155,7 @@ impl Count {
         }
     }
 
-    fn told(&self, seconds: usize) -> Map<String, Value> {
+    fn to_json(self, seconds: usize) -> Map<String, Value> {
         let rates = [
             ("writes_per_second", self.writes),
             ("bytes_per_second", self.bytes),
@@ -216,7 +218,7 @@ pub struct Query {
 }
 
 impl Query {
-    /// The answer contains only this path and the paths below it.
+    /// The response contains only this path and the paths below it.
     pub fn path(&self) -> &str {
         &self.path
     }
@@ -310,12 +312,12 @@ impl Activity {
             start = end;
         }
         let reads = std::mem::take(&mut *self.reads.lock());
-        self.counted.lock().take_in(writes, (seen, copied.records), &reads);
+        self.counted.lock().add_second(writes, (seen, copied.records), &reads);
     }
 
-    /// The answer to a request. `visible` gives the part of a path that the viewer may see. `addresses` gives the
+    /// The response to a request. `visible` gives the part of a path that the viewer may see. `addresses` gives the
     /// addresses of the clients of sessions, as far as this server knows them.
-    pub fn told(
+    pub fn to_json(
         &self,
         query: &Query,
         visible: impl Fn(&str, Option<Zxid>) -> String,
@@ -329,7 +331,7 @@ impl Activity {
         let mut sessions: Vec<SessionId> = slice.pairs.keys().filter_map(|(_, session)| *session).collect();
         sessions.sort_unstable();
         sessions.dedup();
-        slice.told(query, seconds, &|path| visible(path, None), &addresses(sessions), latest)
+        slice.to_json(query, seconds, &|path| visible(path, None), &addresses(sessions), latest)
     }
 }
 
@@ -428,7 +430,7 @@ fn depth(path: &str) -> usize {
 
 impl ActivityCounts {
     /// Adds a second. `seen` of `all` records of the log were counted.
-    fn take_in(&mut self, writes: Vec<Write>, (seen, all): (u64, u64), reads: &[ReadSamples]) {
+    fn add_second(&mut self, writes: Vec<Write>, (seen, all): (u64, u64), reads: &[ReadSamples]) {
         let mut slice = TimeBucket { seen, all, ..TimeBucket::default() };
         let weight = if seen == 0 { 0.0 } else { all as f64 / seen as f64 };
         for write in &writes {
@@ -450,9 +452,9 @@ impl ActivityCounts {
             latest.push_back(write);
         }
         self.seconds.push_front(slice);
-        self.young += 1;
-        if self.young == 60 {
-            self.young = 0;
+        self.seconds_in_minute += 1;
+        if self.seconds_in_minute == 60 {
+            self.seconds_in_minute = 0;
             let (mut minute, _) = self.last(60);
             minute.shrink();
             self.minutes.push_front(minute);
@@ -566,7 +568,7 @@ impl TimeBucket {
         let levels = depth(&query.path) + query.depth;
         let mut all = Count::default();
         let mut paths: BTreeMap<String, (Count, bool)> = BTreeMap::new();
-        let mut sessions: BTreeMap<Option<SessionId>, (Count, Count, &str)> = BTreeMap::new();
+        let mut sessions: BTreeMap<Option<SessionId>, SessionTotal<'_>> = BTreeMap::new();
         let mut addresses: BTreeMap<String, Count> = BTreeMap::new();
         for ((path, session), count) in &self.pairs {
             if !is_below(path, &query.path) || query.session.is_some_and(|wanted| Some(wanted) != *session) {
@@ -575,7 +577,7 @@ impl TimeBucket {
             all.add(*count);
             let (sum, most, busiest) = sessions.entry(*session).or_default();
             sum.add(*count);
-            // A session's path is its busiest one by the sorted figure, and else by all reads and writes.
+            // A session's path is its busiest one by the sorted metric, and else by all reads and writes.
             let busy = |count: &Count| (count.at(query.sort), count.writes + count.reads);
             if busy(count) > busy(most) {
                 *most = *count;
@@ -598,7 +600,7 @@ impl TimeBucket {
         Totals { all, paths, sessions, addresses }
     }
 
-    fn told(
+    fn to_json(
         &self,
         query: &Query,
         seconds: usize,
@@ -612,7 +614,7 @@ impl TimeBucket {
         let Totals { all, paths, sessions, addresses } = self.totals(query, visible, address);
         let row = |key: &str, name: String, count: &Count| {
             let mut row = Map::from_iter([(key.to_owned(), json!(name))]);
-            row.append(&mut count.told(seconds));
+            row.append(&mut count.to_json(seconds));
             row
         };
         let paths = paths.into_iter().take(ROWS_MAX).map(|(path, (count, has_more))| {
@@ -628,8 +630,8 @@ impl TimeBucket {
         });
         let addresses = addresses.into_iter().take(ROWS_MAX).map(|(address, count)| row("address", address, &count));
         let kinds = self.kinds.iter().map(|(kind, writes)| ((*kind).to_owned(), json!(rate(*writes, seconds))));
-        let mut answer = Map::from_iter([("seconds".to_owned(), json!(seconds))]);
-        answer.append(&mut all.told(seconds));
+        let mut fields = Map::from_iter([("seconds".to_owned(), json!(seconds))]);
+        fields.append(&mut all.to_json(seconds));
         let counted = if self.all == 0 { 1.0 } else { self.seen as f64 / self.all as f64 };
         for (name, value) in [
             ("counted", json!(counted)),
@@ -638,11 +640,11 @@ impl TimeBucket {
             ("sessions", json!(sessions.collect::<Vec<_>>())),
             ("addresses", json!(addresses.collect::<Vec<_>>())),
             ("latest", json!(latest)),
-            ("failures", self.failures.told(query, seconds, visible)),
+            ("failures", self.failures.to_json(query, seconds, visible)),
         ] {
-            answer.insert(name.to_owned(), value);
+            fields.insert(name.to_owned(), value);
         }
-        answer
+        fields
     }
 }
 
@@ -680,7 +682,7 @@ mod tests {
         Txn::Create { path: path.into(), data: None, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: 1 }
     }
 
-    fn told(activity: &Activity, parameters: &[(&str, &str)]) -> Map<String, Value> {
+    fn to_json(activity: &Activity, parameters: &[(&str, &str)]) -> Map<String, Value> {
         let parameters: Vec<_> = parameters.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let at_home = |sessions: Vec<SessionId>| {
             sessions
@@ -689,7 +691,7 @@ mod tests {
                 .map(|session| (session, [10, 0, 0, 9].into()))
                 .collect()
         };
-        activity.told(&Query::read(&parameters).expect("they are right"), |path, _| path.to_owned(), at_home)
+        activity.to_json(&Query::read(&parameters).expect("they are right"), |path, _| path.to_owned(), at_home)
     }
 
     fn names(value: &Value, key: &str) -> Vec<(String, f64)> {
@@ -727,7 +729,7 @@ mod tests {
         logged(&mut bytes, 3, &Txn::CreateSession { timeout_ms: 1 });
         activity.logged(&bytes, 5);
         activity.count();
-        let all = told(&activity, &[]);
+        let all = to_json(&activity, &[]);
         assert_eq!(names(&all["paths"], "path"), [("/app".to_owned(), 3.0), ("/old".to_owned(), 1.0)]);
         assert_eq!(names(&all["sessions"], "session")[0], ("0x2".to_owned(), 3.0));
         assert_eq!(
@@ -738,11 +740,11 @@ mod tests {
             all["kinds"],
             json!({"create": 1.0, "delete": 1.0, "open session": 1.0, "refused": 1.0, "set": 2.0})
         );
-        let below = told(&activity, &[("path", "/app"), ("session", "0x1")]);
+        let below = to_json(&activity, &[("path", "/app"), ("session", "0x1")]);
         assert_eq!(names(&below["paths"], "path"), [("/app/a".to_owned(), 2.0)]);
         assert_eq!(below["paths"][0]["has_more"], json!(true));
         assert_eq!(below["latest"][0]["path"], json!("/app/a/c"));
-        let deletes = told(&activity, &[("kind", "delete")]);
+        let deletes = to_json(&activity, &[("kind", "delete")]);
         assert_eq!((&deletes["latest"][0]["path"], &deletes["latest"][1]), (&json!("/old"), &Value::Null));
     }
 
@@ -760,7 +762,7 @@ mod tests {
         }
         activity.read(reads.take());
         activity.count();
-        let all = told(&activity, &[("sort", "reads")]);
+        let all = to_json(&activity, &[("sort", "reads")]);
         assert_eq!((&all["reads_per_second"], &all["read_bytes_per_second"]), (&json!(3.0), &json!(30.0)));
         assert_eq!(all["paths"][0]["path"], json!("/app"));
         let first = &all["sessions"][0];
@@ -785,7 +787,7 @@ mod tests {
         activity.logged(&bytes, 1000);
         activity.logged(&bytes, 1000);
         activity.count();
-        let all = told(&activity, &[]);
+        let all = to_json(&activity, &[]);
         let writes = all["writes_per_second"].as_f64().unwrap();
         assert!((writes - 2000.0).abs() < 1.0 && all["counted"].as_f64().unwrap() < 0.05, "{all:?}");
         // The beginning of the record is enough to know the path of a large write.
@@ -794,7 +796,7 @@ mod tests {
         logged(&mut large, 2, &set("/large", 2 * COPIED_PER_TICK));
         activity.logged(&large, 1);
         activity.count();
-        assert_eq!(told(&activity, &[("seconds", "1")])["paths"][0]["path"], json!("/large"));
+        assert_eq!(to_json(&activity, &[("seconds", "1")])["paths"][0]["path"], json!("/large"));
     }
 
     #[test]
@@ -817,7 +819,7 @@ mod tests {
         assert_eq!((counted.seconds.len(), counted.minutes.len(), counted.latest["set"].len()), (60, 1, LATEST_MAX));
         drop(counted);
         for seconds in ["60", "3600"] {
-            let all = told(&activity, &[("seconds", seconds), ("depth", "4")]);
+            let all = to_json(&activity, &[("seconds", seconds), ("depth", "4")]);
             assert_eq!(all["writes_per_second"], json!(450.0));
             assert_eq!(names(&all["paths"], "path")[0], ("/hot/one/znode/here".to_owned(), 50.0));
             assert!(all["sessions"].as_array().unwrap().len() <= ROWS_MAX);

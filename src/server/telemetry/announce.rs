@@ -11,7 +11,7 @@ use sd_notify::NotifyState;
 
 use crate::config::{ClientAddr, Config};
 
-/// Announces that clients can connect. They get answers from now on, or as soon as the ensemble has a leader.
+/// Announces that clients can connect. They are served from now on, or as soon as the ensemble has a leader.
 pub fn client_port(config: &Config) {
     let secured = config.secure_client_addr().map(|ClientAddr { ip, port }| {
         let host = if ip.is_none() { "0.0.0.0" } else { "" };

@@ -97,7 +97,7 @@ pub fn log_failed_start(path: &Path) {
 /// Writes the queued events until the queue is closed.
 fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &LogMetrics) {
     let zone = TimeZone::system();
-    let mut told = 0;
+    let mut reported = 0;
     let mut is_broken = false;
     while let Ok(first) = queue.recv() {
         let mut text = String::new();
@@ -113,14 +113,14 @@ fn write(mut file: LogFile, queue: &Receiver<Message>, user: &str, metrics: &Log
             }
         }
         let lost = metrics.audit_events_lost();
-        if lost > told {
+        if lost > reported {
             let missing = Fields { user, operation: "eventsLost", result: "failure", ..Fields::default() }.event();
-            let text_of_missing = format!("{}\tcount={}", missing.text, lost - told);
+            let text_of_missing = format!("{}\tcount={}", missing.text, lost - reported);
             put_line(&mut text, &zone, SystemTime::now(), &Event { text: text_of_missing, ..missing });
         }
         match file.append(text.as_bytes()) {
             Ok(()) => {
-                told = lost;
+                reported = lost;
                 is_broken = false;
             }
             Err(error) => {

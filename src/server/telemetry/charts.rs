@@ -17,7 +17,7 @@ use super::history::{COLUMNS, MINUTES_MAX, Row, SECONDS_MAX, TimedRow, empty_row
 pub const PAUSE: Duration = Duration::from_secs(10);
 /// The first bytes, with the number of columns. Any other file is replaced.
 const HEAD: [u8; 8] = [b'c', b'h', b'a', b'r', b't', b's', 1, COLUMNS.len() as u8];
-/// A row: its time in seconds or minutes since 1970, and the figures.
+/// A row: its time in seconds or minutes since 1970, and the metrics.
 const ROW_BYTES: usize = 8 + 4 * COLUMNS.len();
 
 /// Seconds or minutes.

@@ -14,12 +14,12 @@ use super::metrics::LogReading;
 pub const SECONDS_MAX: usize = 3600;
 /// Minutes that are kept.
 pub const MINUTES_MAX: usize = 1440;
-/// Most rows in an answer.
+/// Most rows in a response.
 const POINTS_MAX: usize = 360;
 /// Changes of the role that are kept.
 const CHANGES_MAX: usize = 200;
 
-/// The figures of each second, in the order of the columns.
+/// The metrics of each second, in the order of the columns.
 pub const COLUMNS: [&str; 14] = [
     "reads_per_second",
     "writes_per_second",
@@ -65,7 +65,7 @@ struct Rows {
     seconds: VecDeque<Row>,
     minutes: VecDeque<Row>,
     /// Seconds since the last whole minute.
-    young: usize,
+    seconds_in_minute: usize,
     /// Whether this run has added a minute.
     has_minute: bool,
     newest: WallMs,
@@ -95,7 +95,7 @@ pub struct RoleChange {
 
 impl MetricsHistory {
     /// Adds a reading, a second after the last one.
-    pub fn take_in(&self, now: WallMs, reading: Reading) {
+    pub fn add_reading(&self, now: WallMs, reading: Reading) {
         let rows = &mut *self.rows.lock();
         rows.newest = now;
         if let Some(before) = rows.before.replace(reading)
@@ -104,11 +104,11 @@ impl MetricsHistory {
             let row = now.since(&before);
             rows.seconds.push_front(row);
             rows.seconds.truncate(SECONDS_MAX);
-            rows.young += 1;
-            if rows.young == 60 {
-                rows.young = 0;
+            rows.seconds_in_minute += 1;
+            if rows.seconds_in_minute == 60 {
+                rows.seconds_in_minute = 0;
                 rows.has_minute = true;
-                let minute = together(rows.seconds.iter().take(60));
+                let minute = merge_rows(rows.seconds.iter().take(60));
                 rows.minutes.push_front(minute);
                 rows.minutes.truncate(MINUTES_MAX);
             }
@@ -128,7 +128,7 @@ impl MetricsHistory {
         let second = rows.newest.0 / 1000;
         let seconds = rows.seconds.iter().take(seconds).enumerate().map(|(age, row)| (second - age as i64, *row));
         let minute = if rows.has_minute { rows.minutes.front() } else { None };
-        (seconds.collect(), minute.map(|row| ((second - rows.young as i64) / 60, *row)))
+        (seconds.collect(), minute.map(|row| ((second - rows.seconds_in_minute as i64) / 60, *row)))
     }
 
     /// Notes the role and the leader, if one of them has changed.
@@ -146,14 +146,14 @@ impl MetricsHistory {
     }
 
     /// The last seconds, the oldest first: columns, the time from one row to the next, and the rows.
-    pub fn told(&self, seconds: usize) -> Value {
+    pub fn to_json(&self, seconds: usize) -> Value {
         let rows = self.rows.lock();
         let (kept, each) = if seconds > SECONDS_MAX { (&rows.minutes, 60) } else { (&rows.seconds, 1) };
         let wanted = seconds.div_ceil(each).min(kept.len());
         let joined = seconds.div_ceil(each).div_ceil(POINTS_MAX).max(1);
         let kept: Vec<&Row> = kept.iter().take(wanted).collect();
-        let told: Vec<_> = kept.chunks(joined).rev().map(|rows| rounded(&together(rows.iter().copied()))).collect();
-        json!({"columns": COLUMNS, "newest": rows.newest.0, "step_seconds": joined * each, "rows": told})
+        let series: Vec<_> = kept.chunks(joined).rev().map(|rows| rounded(&merge_rows(rows.iter().copied()))).collect();
+        json!({"columns": COLUMNS, "newest": rows.newest.0, "step_seconds": joined * each, "rows": series})
     }
 }
 
@@ -163,7 +163,7 @@ fn rounded(row: &Row) -> Vec<f64> {
 }
 
 /// Joins several rows into one.
-fn together<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Row {
+fn merge_rows<'a>(rows: impl Iterator<Item = &'a Row> + Clone) -> Row {
     std::array::from_fn(|column| {
         let values = rows.clone().map(|row| row[column]).filter(|value| !value.is_nan());
         match PEAKS[column] {
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_time_without_samples_has_no_latency_and_lowers_no_mean() {
-        let shown = |rows: &[Row]| json!(rounded(&together(rows.iter()))[1..5]);
+        let shown = |rows: &[Row]| json!(rounded(&merge_rows(rows.iter()))[1..5]);
         assert_eq!(shown(&[empty_row(); 2]), json!([0.0, null, null, null]));
         assert_eq!(shown(&[empty_row(), [6.0; COLUMNS.len()]]), json!([3.0, 6.0, 6.0, 6.0]));
     }
@@ -252,14 +252,14 @@ mod tests {
             rows.seconds.push_front(row);
             rows.seconds.truncate(SECONDS_MAX);
             if second % 60 == 59 {
-                let minute = together(rows.seconds.iter().take(60));
+                let minute = merge_rows(rows.seconds.iter().take(60));
                 rows.minutes.push_front(minute);
             }
         }
         for (seconds, step, count) in [(60, 1, 60), (3600, 10, 360), (86400, 240, 30)] {
-            let told = history.told(seconds);
-            let rows = told["rows"].as_array().unwrap();
-            assert_eq!((told["step_seconds"].as_u64(), rows.len()), (Some(step), count));
+            let series = history.to_json(seconds);
+            let rows = series["rows"].as_array().unwrap();
+            assert_eq!((series["step_seconds"].as_u64(), rows.len()), (Some(step), count));
             assert_eq!(rows[0][0], json!(10.0), "the mean");
             assert!(rows.iter().any(|row| row[4] == json!(50.0)), "the largest");
         }

@@ -156,7 +156,7 @@ impl Journal {
         for (from, events) in received {
             recorder.copy(from.0, events);
         }
-        recorder.news(wall_ms(), serves, bytes_max)
+        recorder.events_to_send(wall_ms(), serves, bytes_max)
     }
 
     /// The newest matching events in the order of time. `redact` removes what the viewer may not see, before the filter
@@ -202,7 +202,7 @@ impl Journal {
         let mut inbox = std::mem::take(&mut *self.inbox.lock());
         // Within one ms, the end of a role comes before the election that it causes.
         inbox.events.splice(..0, self.tap.get().map(LogTap::take_events).unwrap_or_default());
-        recorder.take_in(wall_ms(), inbox);
+        recorder.process(wall_ms(), inbox);
     }
 
     /// What cannot be written stays in memory for the next attempt.
@@ -256,7 +256,7 @@ impl Telemetry {
                 journal.write();
                 drop(request);
                 if round % CHECK_INTERVAL == 0 {
-                    shared.check_for_journal();
+                    shared.record_limit_waits();
                 }
                 request = flushes.recv_timeout(WRITE_INTERVAL).ok();
             }
@@ -264,7 +264,7 @@ impl Telemetry {
         std::thread::Builder::new().name("journal".to_owned()).spawn(work).map(drop)
     }
 
-    fn check_for_journal(&self) {
+    fn record_limit_waits(&self) {
         let mut waits = [0; 2];
         for report in &self.reports {
             let counters = &report.lock().counters;

@@ -29,7 +29,7 @@ pub struct SlowFlushes {
     pub longest: Duration,
 }
 
-/// Figures of the log, the snapshots, the audit log and the start.
+/// Metrics of the log, the snapshots, the audit log and the start.
 pub struct LogMetrics {
     flushes: AtomicU64,
     records: AtomicU64,
@@ -196,12 +196,12 @@ impl LogMetrics {
 
     /// Publishes the counters of batches. To be called now and then.
     pub fn publish_batch_counters(&self, turns: &mut BatchCounters, now: Instant) {
-        let mut told = self.turns.lock();
+        let mut published = self.turns.lock();
         // The copy takes longer than the rest, and an idle server needs none.
-        if told.requests != turns.requests {
-            told.clone_from(turns);
+        if published.requests != turns.requests {
+            published.clone_from(turns);
         }
-        for turns in [turns, &mut *told] {
+        for turns in [turns, &mut *published] {
             turns.per_turn.turn(now);
             turns.wait_us.turn(now);
             turns.order_us.turn(now);

@@ -121,7 +121,7 @@ pub(crate) struct Report {
     pub(crate) counters: Counters,
     pub(crate) connections: usize,
     pub(crate) outstanding: usize,
-    /// Clients with a write that waits because of a limit of rate.
+    /// Clients with a write that waits because of a rate limit.
     pub(crate) slowed: usize,
     pub(crate) watches: usize,
     /// The used part of the server's limit on watches.
@@ -282,11 +282,11 @@ impl Telemetry {
             }
         };
         std::thread::Builder::new().name("recorder".to_owned()).spawn(work)?;
-        self.keep_charts(dir)
+        self.persist_charts(dir)
     }
 
-    /// Reads the figures of earlier runs. Then a thread of its own writes the new ones, because the disk may hang.
-    fn keep_charts(self: &Arc<Telemetry>, dir: &Path) -> std::io::Result<()> {
+    /// Reads the metrics of earlier runs. Then a thread of its own writes the new ones, because the disk may hang.
+    fn persist_charts(self: &Arc<Telemetry>, dir: &Path) -> std::io::Result<()> {
         let (charts, kept) = match Charts::open(dir) {
             Ok(opened) => opened,
             Err(error) => {
@@ -318,7 +318,7 @@ impl Telemetry {
         self.history.note(now, total.role, leader);
         let sizes = [total.connections, total.outstanding, total.watches, total.znodes].map(|size| size as u64);
         let sizes = [sizes[0], sizes[1], sizes[2], sizes[3], total.data_bytes];
-        self.history.take_in(now, history::Reading { counters: total.counters, log: self.log.read(), sizes });
+        self.history.add_reading(now, history::Reading { counters: total.counters, log: self.log.read(), sizes });
     }
 
     /// A connection of the learner port was made.

@@ -38,8 +38,8 @@ pub struct Endpoint {
 pub fn named(servers: &[Server], tls: Option<&Arc<ClientConfig>>) -> Result<Vec<Endpoint>, Vec<String>> {
     let mut named = Vec::new();
     let mut refusals = Vec::new();
-    for (server, answer) in servers.iter().zip(in_parallel(servers, |server| named_by(server, tls))) {
-        match answer {
+    for (server, response) in servers.iter().zip(in_parallel(servers, |server| named_by(server, tls))) {
+        match response {
             Ok(endpoints) => named.extend(endpoints),
             Err(error) if is_closed_by_server(error.kind()) => refusals.push(format!("{server}: {error}")),
             Err(_) => {}
@@ -118,13 +118,13 @@ fn url(server: &Server, port: i64, is_secured: bool) -> String {
     if host.contains(':') { format!("{scheme}://[{host}]:{port}") } else { format!("{scheme}://{host}:{port}") }
 }
 
-/// `None` if the server answers, and does not tell.
+/// `None` if the server replies, and names none.
 fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Option<Vec<Endpoint>>> {
-    let ask = |word| client::ask(server, tls, word, WORD_TIMEOUT);
+    let send_word = |word| client::send_word(server, tls, word, WORD_TIMEOUT);
     let own =
         |port, is_secured| Vec::from_iter((port > 0).then(|| Endpoint::of_member(&url(server, port, is_secured))));
-    let Ok(view) = serde_json::from_slice::<Value>(&ask("memb")?) else {
-        let mntr = String::from_utf8_lossy(&ask("mntr")?).into_owned();
+    let Ok(view) = serde_json::from_slice::<Value>(&send_word("memb")?) else {
+        let mntr = String::from_utf8_lossy(&send_word("mntr")?).into_owned();
         let metric = |name: &str| mntr.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<i64>().ok());
         let is_secured = metric("zk_ringkeeper_admin_tls\t") == Some(1);
         return Ok(metric("zk_ringkeeper_admin_port\t").map(|port| own(port, is_secured)));
@@ -134,8 +134,8 @@ fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Opti
     let endpoint = |member: &Value| {
         // Earlier releases name only their consoles.
         let url = member["admin_url"].as_str().or(member["console"]["url"].as_str())?.trim_end_matches("/console/");
-        let is_asked_here = is_here && member["id"] == view["id"];
-        Some(if is_asked_here { Endpoint::new(url).or_loopback() } else { Endpoint::of_member(url) })
+        let is_queried_here = is_here && member["id"] == view["id"];
+        Some(if is_queried_here { Endpoint::new(url).or_loopback() } else { Endpoint::of_member(url) })
     };
     let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
     let endpoints: Vec<Endpoint> = in_parallel(members, endpoint).into_iter().flatten().collect();

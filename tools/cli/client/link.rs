@@ -50,8 +50,8 @@ const PING_AFTER_MAX: Duration = Duration::from_secs(10);
 /// On a read-only server, the first and the longest pause between searches for one that accepts writes.
 const SEEK_PAUSE_MIN: Duration = Duration::from_millis(100);
 const SEEK_PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Length of the longest answer to a four-letter word.
-const ANSWER_BYTES_MAX: u64 = 1 << 20;
+/// Length of the longest reply to a four-letter word.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 /// How long such a search may take.
 const SEEK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -211,7 +211,7 @@ pub struct Link {
     last_zxid: Zxid,
     /// False for a session of a read-only server, which other servers do not know.
     is_known: bool,
-    told: KeeperState,
+    notified: KeeperState,
     is_closing: bool,
     seek_pause: Duration,
     sought: Instant,
@@ -261,7 +261,7 @@ impl Link {
             timeout_ms,
             last_zxid: Zxid::ZERO,
             is_known: false,
-            told: KeeperState::Disconnected,
+            notified: KeeperState::Disconnected,
             is_closing: false,
             seek_pause: SEEK_PAUSE_MIN,
             sought: now,
@@ -368,7 +368,7 @@ impl Link {
     }
 
     fn timeout(&self) -> Duration {
-        super::patience(self.timeout_ms)
+        super::effective_timeout(self.timeout_ms)
     }
 
     fn connect_timeout(&self) -> Duration {
@@ -463,14 +463,14 @@ impl Link {
             Some(login) => self.begin_login(&login),
             None => self.begin_requests(),
         }
-        let (state, told) = if is_read_only {
+        let (state, notified) = if is_read_only {
             (State::ConnectedReadOnly, KeeperState::ConnectedReadOnly)
         } else {
             (State::Connected, KeeperState::SyncConnected)
         };
         self.shared.set_contact(format!("{}:{}", self.host, self.port), None);
         self.shared.set_state(state);
-        self.tell(told);
+        self.notify(notified);
         Ok(())
     }
 
@@ -479,7 +479,7 @@ impl Link {
         for (scheme, data) in self.auths.clone() {
             self.put_auth(&scheme, data.as_deref());
         }
-        for (op, body) in self.watches.set_again(self.chroot.as_deref(), self.last_zxid) {
+        for (op, body) in self.watches.restore_requests(self.chroot.as_deref(), self.last_zxid) {
             self.put_request(XID_SET_WATCHES, op, &body);
             self.pending.push_back(Pending { xid: XID_SET_WATCHES, change: None, reply: None });
         }
@@ -510,7 +510,7 @@ impl Link {
         Lost::Connection(format!("{what}, have not heard from server in {ms}ms for session id {session}"))
     }
 
-    /// Asks one of the servers whether it accepts writes.
+    /// Checks whether one of the servers accepts writes.
     fn seek_writer(&mut self) -> Result<(), Lost> {
         self.seek_pause = (self.seek_pause * 2).min(SEEK_PAUSE_MAX);
         let server = self.servers.next();
@@ -525,11 +525,11 @@ impl Link {
 
     /// What the end of a connection says about the server's port, if that is of another kind than this client expects.
     fn remedy(&self, why: &str) -> &'static str {
-        let is_greeted = matches!(self.phase, Phase::Opening { is_connected: true, .. });
+        let is_in_handshake = matches!(self.phase, Phase::Opening { is_connected: true, .. });
         let is_secured = self.options.access.tls.is_some();
         if why.contains("CertificateRequired") {
             " (the server wants a certificate of yours: add --cert FILE)"
-        } else if is_greeted && !is_secured && !why.contains("out of range") {
+        } else if is_in_handshake && !is_secured && !why.contains("out of range") {
             " (it may be waiting for a leader: try the command status. If this port needs TLS, add --ca FILE)"
         } else {
             ""
@@ -582,7 +582,7 @@ impl Link {
             self.fail_waiting();
         }
         if was_open {
-            self.tell(KeeperState::Disconnected);
+            self.notify(KeeperState::Disconnected);
         }
         // The first attempt at each server comes without a pause, because the user is waiting.
         let pause = if self.was_connected && is_server_tried || is_round_over { random_below(RETRY_MS_MAX) } else { 0 };
@@ -613,13 +613,13 @@ impl Link {
         }
     }
 
-    fn tell(&mut self, state: KeeperState) {
-        if self.told == state {
+    fn notify(&mut self, state: KeeperState) {
+        if self.notified == state {
             return;
         }
-        self.told = state;
+        self.notified = state;
         if self.options.forget_watches && state != KeeperState::SyncConnected {
-            self.watches.forget_single();
+            self.watches.clear_one_shot();
         }
         self.sink.event(&WatchedEvent { state, kind: EventKind::None, path: None, zxid: -1 });
     }
@@ -638,9 +638,9 @@ impl Link {
         self.fail_pending();
         self.fail_waiting();
         if self.is_closing {
-            self.tell(KeeperState::Closed);
+            self.notify(KeeperState::Closed);
         } else if self.shared.state() == State::Closed {
-            self.tell(KeeperState::Expired);
+            self.notify(KeeperState::Expired);
         }
     }
 }
@@ -658,29 +658,34 @@ fn log_name(host: &str, address: SocketAddr) -> String {
     format!("{name}/{address}")
 }
 
-/// Sends the four-letter word `isro`, whose answer is `rw` or `ro`.
+/// Sends the four-letter word `isro`, whose reply is `rw` or `ro`.
 fn takes_writes(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<bool> {
-    ask(server, tls, "isro", SEEK_TIMEOUT).map(|answer| answer.trim_ascii() == b"rw")
+    send_word(server, tls, "isro", SEEK_TIMEOUT).map(|reply| reply.trim_ascii() == b"rw")
 }
 
-/// Sends a four-letter word, and returns the answer. `patience` is the longest time without progress.
+/// Sends a four-letter word, and returns the reply. `timeout` is the longest time without progress.
 /// If the server closes the connection without a byte, the error is `UnexpectedEof`, and names the limit on
 /// connections.
-pub fn ask(server: &Server, tls: Option<&Arc<ClientConfig>>, word: &str, patience: Duration) -> io::Result<Vec<u8>> {
+pub fn send_word(
+    server: &Server,
+    tls: Option<&Arc<ClientConfig>>,
+    word: &str,
+    timeout: Duration,
+) -> io::Result<Vec<u8>> {
     let mut connected = Err(io::ErrorKind::AddrNotAvailable.into());
     for address in server.resolve()? {
-        connected = std::net::TcpStream::connect_timeout(&address, patience);
+        connected = std::net::TcpStream::connect_timeout(&address, timeout);
         if connected.is_ok() {
             break;
         }
     }
     let stream = connected?;
-    stream.set_read_timeout(Some(patience))?;
+    stream.set_read_timeout(Some(timeout))?;
     let mut stream = Socket::new(stream, tls, &server.host)?;
-    let mut answer = Vec::new();
-    match stream.write_all(word.as_bytes()).and_then(|()| stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer)) {
-        Ok(1..) => Ok(answer),
-        Err(error) if !answer.is_empty() || !is_closed_by_server(error.kind()) => Err(error),
+    let mut reply = Vec::new();
+    match stream.write_all(word.as_bytes()).and_then(|()| stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut reply)) {
+        Ok(1..) => Ok(reply),
+        Err(error) if !reply.is_empty() || !is_closed_by_server(error.kind()) => Err(error),
         _ => {
             let tls = if tls.is_none() { ", or the port needs TLS" } else { "" };
             let why = format!("the server has closed the connection without an answer: {CONNECTION_LIMIT}{tls}");

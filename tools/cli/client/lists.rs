@@ -53,11 +53,11 @@ impl<'a> Lists<'a> {
     }
 
     /// Requests the children of a znode, without waiting.
-    pub fn ask(self, path: &str, watch: bool) -> Result<Listing<'a>, Error> {
+    pub fn request(self, path: &str, watch: bool) -> Result<Listing<'a>, Error> {
         Ok(Listing(if self.in_pages {
             ListRequest::FirstPage { page: page(self.client, path, watch, 0, 0)?, path: path.to_owned(), watch }
         } else {
-            ListRequest::Whole(self.client.children_later(path, watch)?)
+            ListRequest::Whole(self.client.start_get_children(path, watch)?)
         }))
     }
 }
@@ -66,20 +66,20 @@ impl Listing<'_> {
     /// All names. If they came in pages, the `Stat` is that of the last one, and a znode that was deleted meanwhile may
     /// still be in the list.
     pub fn wait(self) -> Result<(Vec<String>, Stat), Error> {
-        let (mut asked, path, watch) = match self.0 {
-            ListRequest::Whole(ticket) => return ticket.wait(),
+        let (mut pending, path, watch) = match self.0 {
+            ListRequest::Whole(pending) => return pending.wait(),
             ListRequest::FirstPage { page, path, watch } => (page, path, watch),
         };
-        let client = asked.client;
+        let client = pending.client;
         let mut found = BTreeSet::new();
         // The first transaction of the page, and the child of it that must come again. Otherwise one before that child
         // was deleted, and the next one would be missing.
         let mut from = 0;
         let mut repeated = None;
         loop {
-            let Page { names, stat, next } = asked.wait()?;
+            let Page { names, stat, next } = pending.wait()?;
             if repeated.take().is_some_and(|name| names.first() != Some(&name)) {
-                asked = page(client, &path, watch, from, 0)?;
+                pending = page(client, &path, watch, from, 0)?;
                 continue;
             }
             let last = names.last().cloned();
@@ -87,13 +87,13 @@ impl Listing<'_> {
             let Some((next, known)) = next else { return Ok((found.into_iter().collect(), stat)) };
             from = next;
             repeated = if known > 0 { last } else { None };
-            asked = page(client, &path, watch, from, (known - 1).max(0))?;
+            pending = page(client, &path, watch, from, (known - 1).max(0))?;
         }
     }
 }
 
 /// Whether the server has pages: see `docs/compat.md`. Other servers close the connection of a client that sends an
-/// unknown request, so this asks for something that only ringkeeper answers: the flags of ClickHouse's Keeper, without
+/// unknown request, so this requests something that only ringkeeper answers: the flags of ClickHouse's Keeper, without
 /// a znode above them.
 fn has_pages(client: &Client) -> bool {
     // Without the client's root in front.

@@ -1,6 +1,6 @@
 //! A client of the ZooKeeper protocol, for a command line.
 //!
-//! Why not `zookeeper-client` from crates.io? A shell has to show the server's answers, and that crate, which is made
+//! Why not `zookeeper-client` from crates.io? A shell has to show the server's replies, and that crate, which is made
 //! for programs, hides parts of them. It does not distinguish null data from empty data. A client exists only after the
 //! first connection, so there is no state to show before. It gives up when no server answers. Watches remove themselves
 //! when they are dropped, but cannot be removed by type. An unknown error code ends the connection. None of this can be
@@ -25,7 +25,7 @@ use ringkeeper_core::proto::op::{CreateMode, MultiHeader, OpCode, WatcherType};
 
 pub use error::{Error, code};
 pub use event::{Level, Sink, State, WatchedEvent};
-pub use link::ask;
+pub use link::send_word;
 use link::{Link, Message, Reply, Request, Shared};
 pub use lists::{Listing, Lists};
 pub use ringkeeper_tools::address::{self, Address};
@@ -49,7 +49,7 @@ const CONFIG_NODE: &str = "/zookeeper/config";
 /// Settings for connecting.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The requested session timeout, in ms. 0 asks for the server's shortest.
+    /// The requested session timeout, in ms. 0 requests the server's shortest.
     pub timeout_ms: i32,
     /// Whether to accept a read-only server.
     pub read_only: bool,
@@ -75,13 +75,13 @@ impl Default for Options {
     }
 }
 
-/// How long a server may be silent, for a session timeout in ms. 0 asks the server for its shortest timeout, but leaves
+/// How long a server may be silent, for a session timeout in ms. 0 requests the server's shortest timeout, but leaves
 /// no time to connect, so the default applies.
-pub fn patience(timeout_ms: i32) -> Duration {
+pub fn effective_timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(if timeout_ms > 0 { timeout_ms } else { TIMEOUT_MS_DEFAULT } as u64)
 }
 
-/// A session. Calls wait for their reply, except those like [`Client::children_later`], which return a
+/// A session. Calls wait for their reply, except those like [`Client::start_get_children`], which return a
 /// [`PendingReply`].
 ///
 /// A dropped client leaves its session to expire; [`Client::close`] ends it.
@@ -185,7 +185,7 @@ impl Client {
     /// Ends the session and waits until that is done.
     pub fn close(&mut self) {
         if let Some(thread) = self.thread.take() {
-            self.tell(Message::Close);
+            self.send_message(Message::Close);
             // A panic was already reported.
             let _ = thread.join();
         }
@@ -193,7 +193,7 @@ impl Client {
 
     /// Adds credentials. There is no reply.
     pub fn add_auth(&self, scheme: &str, data: Option<&[u8]>) {
-        self.tell(Message::Auth { scheme: scheme.to_owned(), data: data.map(<[u8]>::to_vec) });
+        self.send_message(Message::Auth { scheme: scheme.to_owned(), data: data.map(<[u8]>::to_vec) });
     }
 
     /// Creates a znode and returns its path. `ttl_ms` is only used by modes with a time to live.
@@ -205,11 +205,11 @@ impl Client {
         mode: CreateMode,
         ttl_ms: i64,
     ) -> Result<String, Error> {
-        self.create_later(path, data, acl, mode, ttl_ms)?.wait()
+        self.start_create(path, data, acl, mode, ttl_ms)?.wait()
     }
 
     /// Like `create`, without waiting.
-    pub fn create_later(
+    pub fn start_create(
         &self,
         path: &str,
         data: Option<&[u8]>,
@@ -237,11 +237,11 @@ impl Client {
     }
 
     pub fn data(&self, path: &str, watch: bool) -> Result<Data, Error> {
-        self.data_later(path, watch)?.wait()
+        self.start_get_data(path, watch)?.wait()
     }
 
     /// Like `data`, without waiting.
-    pub fn data_later(&self, path: &str, watch: bool) -> Result<PendingReply<'_, Data>, Error> {
+    pub fn start_get_data(&self, path: &str, watch: bool) -> Result<PendingReply<'_, Data>, Error> {
         let mut body = self.path_body(path)?;
         body.put_bool(watch);
         let change = watch.then(|| Change::Data(path.to_owned()));
@@ -250,11 +250,11 @@ impl Client {
 
     /// Sets the data. Version -1 means any.
     pub fn set_data(&self, path: &str, data: Option<&[u8]>, version: i32) -> Result<Stat, Error> {
-        self.set_data_later(path, data, version)?.wait()
+        self.start_set_data(path, data, version)?.wait()
     }
 
     /// Like `set_data`, without waiting.
-    pub fn set_data_later(
+    pub fn start_set_data(
         &self,
         path: &str,
         data: Option<&[u8]>,
@@ -266,7 +266,7 @@ impl Client {
         Ok(self.submit(OpCode::SetData, Some(path), body, None, |_, r| Stat::decode(r)))
     }
 
-    /// Waits for an answer of the server, which has then processed all earlier credentials.
+    /// Waits for a reply of the server, which has then processed all earlier credentials.
     pub fn check(&self) -> Result<(), Error> {
         self.exists("/", false).map(drop)
     }
@@ -285,11 +285,11 @@ impl Client {
 
     /// Names of the children, in the server's order.
     pub fn children(&self, path: &str, watch: bool) -> Result<(Vec<String>, Stat), Error> {
-        self.children_later(path, watch)?.wait()
+        self.start_get_children(path, watch)?.wait()
     }
 
     /// Like `children`, without waiting.
-    pub fn children_later(&self, path: &str, watch: bool) -> Result<PendingReply<'_, (Vec<String>, Stat)>, Error> {
+    pub fn start_get_children(&self, path: &str, watch: bool) -> Result<PendingReply<'_, (Vec<String>, Stat)>, Error> {
         let mut body = self.path_body(path)?;
         body.put_bool(watch);
         let change = watch.then(|| Change::Children(path.to_owned()));
@@ -297,11 +297,11 @@ impl Client {
     }
 
     pub fn acl(&self, path: &str) -> Result<(Vec<Acl>, Stat), Error> {
-        self.acl_later(path)?.wait()
+        self.start_get_acl(path)?.wait()
     }
 
     /// Like `acl`, without waiting.
-    pub fn acl_later(&self, path: &str) -> Result<PendingReply<'_, (Vec<Acl>, Stat)>, Error> {
+    pub fn start_get_acl(&self, path: &str) -> Result<PendingReply<'_, (Vec<Acl>, Stat)>, Error> {
         let body = self.path_body(path)?;
         let decode =
             |_: &Client, r: &mut Reader<'_>| Ok((r.vector(Acl::decode)?.unwrap_or_default(), Stat::decode(r)?));
@@ -310,11 +310,11 @@ impl Client {
 
     /// Sets the access control list. Version -1 means any.
     pub fn set_acl(&self, path: &str, acl: &[Acl], version: i32) -> Result<Stat, Error> {
-        self.set_acl_later(path, acl, version)?.wait()
+        self.start_set_acl(path, acl, version)?.wait()
     }
 
     /// Like `set_acl`, without waiting.
-    pub fn set_acl_later(&self, path: &str, acl: &[Acl], version: i32) -> Result<PendingReply<'_, Stat>, Error> {
+    pub fn start_set_acl(&self, path: &str, acl: &[Acl], version: i32) -> Result<PendingReply<'_, Stat>, Error> {
         let mut body = self.path_body(path)?;
         if acl.is_empty() {
             return Err(Error::Keeper { code: code::INVALID_ACL, path: None });
@@ -404,7 +404,7 @@ impl Client {
 
     /// Executes all operations or none, without waiting. The result is the index and the code of the operation that
     /// failed.
-    pub fn multi_later(&self, ops: &[Op<'_>]) -> PendingReply<'_, Option<(usize, i32)>> {
+    pub fn start_multi(&self, ops: &[Op<'_>]) -> PendingReply<'_, Option<(usize, i32)>> {
         let mut body = Vec::new();
         for op in ops {
             match op {
@@ -506,13 +506,13 @@ impl Client {
             Ok(reply) => reply,
             Err(mpsc::RecvTimeoutError::Disconnected) => Err(ended()),
             Err(mpsc::RecvTimeoutError::Timeout) => {
-                self.tell(Message::Abort);
+                self.send_message(Message::Abort);
                 Err(code::REQUEST_TIMEOUT)
             }
         }
     }
 
-    fn tell(&self, message: Message) {
+    fn send_message(&self, message: Message) {
         // If the thread has ended, `wait` reports that.
         if self.inbox.send(message).is_ok() {
             let _ = self.waker.wake();
@@ -599,12 +599,12 @@ mod tests {
             poll.poll(&mut events, Some(Duration::ZERO)).expect("it can be asked");
             !events.is_empty()
         };
-        let ask = || client.children_later("/a", false).expect("a valid path");
-        let mut group: Vec<_> = (1..GROUP_MAX).map(|_| ask()).collect();
+        let request = || client.start_get_children("/a", false).expect("a valid path");
+        let mut group: Vec<_> = (1..GROUP_MAX).map(|_| request()).collect();
         assert!(!is_woken());
-        group.push(ask());
+        group.push(request());
         assert!(is_woken());
-        let single = ask();
+        let single = request();
         assert!(!is_woken());
         assert!(single.wait_at_most(Duration::ZERO).is_none());
         assert!(is_woken());

@@ -125,7 +125,7 @@ impl Watches {
     }
 
     /// Removes one-shot watches, as with `zookeeper.disableAutoWatchReset`.
-    pub fn forget_single(&mut self) {
+    pub fn clear_one_shot(&mut self) {
         self.data.clear();
         self.exist.clear();
         self.child.clear();
@@ -133,7 +133,7 @@ impl Watches {
 
     /// The requests that restore all watches on a new connection: opcodes and bodies. Uses the older opcode where
     /// possible, because old servers know only that.
-    pub fn set_again(&self, chroot: Option<&str>, last_zxid: Zxid) -> Vec<(OpCode, Vec<u8>)> {
+    pub fn restore_requests(&self, chroot: Option<&str>, last_zxid: Zxid) -> Vec<(OpCode, Vec<u8>)> {
         let sets = [&self.data, &self.exist, &self.child, &self.persistent, &self.recursive];
         let all = sets.iter().enumerate().flat_map(|(kind, set)| set.iter().map(move |path| (kind, path)));
         let mut batches: Vec<[Vec<String>; 5]> = Vec::new();
@@ -217,17 +217,17 @@ mod tests {
     #[test]
     fn watches_are_restored_with_the_old_opcode_if_possible() {
         let mut watches = Watches::default();
-        assert!(watches.set_again(None, Zxid(7)).is_empty());
+        assert!(watches.restore_requests(None, Zxid(7)).is_empty());
         watches.note(&Change::Data("/a".into()), 0);
         watches.note(&Change::Exists("/b".into()), -101);
-        let requests = watches.set_again(Some("/c"), Zxid(7));
+        let requests = watches.restore_requests(Some("/c"), Zxid(7));
         let [(OpCode::SetWatches, body)] = &requests[..] else { panic!("{requests:?}") };
         let ReadOp::SetWatches(set) = ReadOp::decode(OpCode::SetWatches, body).unwrap() else { panic!() };
         let list = |path: &'static str| Some(vec![Some(path.into())]);
         assert_eq!((set.relative_zxid, set.data, set.exist), (Zxid(7), list("/c/a"), list("/c/b")));
 
         watches.note(&Change::Added { path: "/".into(), recursive: true }, 0);
-        let requests = watches.set_again(Some("/c"), Zxid(7));
+        let requests = watches.restore_requests(Some("/c"), Zxid(7));
         let [(OpCode::SetWatches2, body)] = &requests[..] else { panic!("{requests:?}") };
         let ReadOp::SetWatches(set) = ReadOp::decode(OpCode::SetWatches2, body).unwrap() else { panic!() };
         assert_eq!(set.recursive, list("/c"));
@@ -239,6 +239,6 @@ mod tests {
         for n in 0..3 {
             watches.note(&Change::Data(format!("/{n}{}", "x".repeat(SET_WATCHES_BYTES_MAX - 10))), 0);
         }
-        assert_eq!(watches.set_again(None, Zxid(1)).len(), 2);
+        assert_eq!(watches.restore_requests(None, Zxid(1)).len(), 2);
     }
 }

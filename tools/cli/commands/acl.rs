@@ -20,7 +20,7 @@ const IN_FLIGHT_MAX: usize = 500;
 
 pub const COMMANDS: &[Command] = &[
     Command::new("getAcl", "[-s] path", &[switch("s", "stats")], 1, get_acl)
-        .explained("Prints the ACL of a znode.", "getAcl /app"),
+        .with_help("Prints the ACL of a znode.", "getAcl /app"),
     Command::new(
         "setAcl",
         "[-s] [-v version] [-R] path acl",
@@ -28,15 +28,15 @@ pub const COMMANDS: &[Command] = &[
         2,
         set_acl,
     )
-    .explained(
+    .with_help(
         "Sets the ACL of a znode. The permissions are c (create children), d (delete children), r (read), \
          w (write data) and a (set the access control list). HASH is the digest of a user and the password. If you \
          write the password in its place, the shell changes nothing, and prints the digest.",
         "setAcl /app world:anyone:r,digest:alice:HASH:cdrwa",
     ),
     Command::new("addauth", "scheme auth", &[], 1, add_auth)
-        .explained("Authenticates this session as a user.", "addauth digest alice:secret"),
-    Command::new("whoami", "", &[], 0, who_am_i).explained("Lists the users of this session.", "whoami"),
+        .with_help("Authenticates this session as a user.", "addauth digest alice:secret"),
+    Command::new("whoami", "", &[], 0, who_am_i).with_help("Lists the users of this session.", "whoami"),
 ];
 
 /// World:anyone with all permissions.
@@ -107,8 +107,8 @@ fn acl_json(acl: &Acl) -> Value {
     json!({"scheme": acl.id.scheme, "id": acl.id.id, "perms": perms_text(acl.perms)})
 }
 
-fn get_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn get_acl(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     let (list, stat) = context.client.acl(path)?;
     for acl in &list {
         // jute's `Id.toString` ends with a newline.
@@ -121,27 +121,27 @@ fn get_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
     }
     context.out.put("path", path.as_str());
     context.out.put("acl", list.iter().map(acl_json).collect::<Vec<_>>());
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 
-fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
-    let list = parse(&given.arguments[2], context.out)?;
-    let version = number(given, "v", -1i32, "an int")?;
+fn set_acl(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
+    let list = parse(&args.arguments[2], context.out)?;
+    let version = number(args, "v", -1i32, "an int")?;
     context.out.put("path", path.as_str());
-    if !given.has("R") {
+    if !args.has("R") {
         let stat = context.client.set_acl(path, &list, version)?;
-        context.out.stat(&stat, given.has("s"));
+        context.out.stat(&stat, args.has("s"));
         return Ok(());
     }
     let client = context.client;
     let mut progress = own_progress_of(context, path);
     let mut visited = 0;
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut first_failure = None;
-    let mut finish = |ticket: Result<PendingReply<'_, Stat>, Error>, progress: &Progress| {
-        if let Err(error) = ticket.and_then(PendingReply::wait) {
+    let mut finish = |pending: Result<PendingReply<'_, Stat>, Error>, progress: &Progress| {
+        if let Err(error) = pending.and_then(PendingReply::wait) {
             progress.suspend(|| context.out.line(&error));
             let failure = Failure::from(error);
             context.out.push("errors", failure.json());
@@ -151,28 +151,28 @@ fn set_acl(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure>
     let result = visit(client, path, false, &mut |path| {
         progress.at(visited);
         visited += 1;
-        under_way.push_back(client.set_acl_later(path, &list, version));
-        if under_way.len() > IN_FLIGHT_MAX
-            && let Some(ticket) = under_way.pop_front()
+        in_flight.push_back(client.start_set_acl(path, &list, version));
+        if in_flight.len() > IN_FLIGHT_MAX
+            && let Some(pending) = in_flight.pop_front()
         {
-            finish(ticket, &progress);
+            finish(pending, &progress);
         }
         Ok(())
     });
-    for ticket in under_way {
-        finish(ticket, &progress);
+    for pending in in_flight {
+        finish(pending, &progress);
     }
     drop(progress);
     result?;
     first_failure.map_or(Ok(()), |failure| context.out.tolerate(failure))
 }
 
-fn add_auth(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let data = given.arguments.get(2).map(String::as_bytes);
+fn add_auth(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let data = args.arguments.get(2).map(String::as_bytes);
     if !context.out.is_apaches() {
         // The server accepts these, and nobody would be logged in.
-        let scheme = &given.arguments[1];
-        let login = given.arguments.get(2);
+        let scheme = &args.arguments[1];
+        let login = args.arguments.get(2);
         match login {
             None if scheme.contains(':') => {
                 return Err(Failure::malformed(format!("The scheme is missing: addauth digest {scheme}")));
@@ -183,12 +183,12 @@ fn add_auth(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure
             _ => {}
         }
     }
-    context.client.add_auth(&given.arguments[1], data);
+    context.client.add_auth(&args.arguments[1], data);
     if context.out.is_json() || !context.out.is_apaches() {
         // The server sends no reply, unless it refuses the credentials and closes the connection.
         context.client.check()?;
     }
-    context.out.put("scheme", given.arguments[1].as_str());
+    context.out.put("scheme", args.arguments[1].as_str());
     Ok(())
 }
 

@@ -21,7 +21,7 @@ use crate::client::{Address, Client, Error, Level, Sink, WatchedEvent, code, pat
 use crate::failure::Failure;
 use crate::flags::ParsedArgs;
 
-pub const COMMANDS: &[Command] = &[Command::extra("compare", "server server", &[], (2, 2), compare).explained(
+pub const COMMANDS: &[Command] = &[Command::extra("compare", "server server", &[], (2, 2), compare).with_help(
     "Compares the data of two servers of an ensemble, and prints the first znode that differs. Clients may write \
      meanwhile.",
     "compare zk1:2181 zk2:2181",
@@ -37,7 +37,7 @@ const OF_CONNECTION: [i32; 4] =
 /// Each server writes this znode itself.
 const OWN: &str = "/zookeeper/config";
 
-/// The server's answers about a znode, or its error.
+/// The server's replies about a znode, or its error.
 type Reading = Result<(Option<Vec<u8>>, Stat, Vec<Acl>, BTreeSet<String>), Error>;
 
 /// A znode that has not been the same in two readings in a row.
@@ -62,9 +62,9 @@ struct Comparison {
 }
 
 /// Ignores events and log lines. The command prints the result.
-struct Silent;
+struct NullSink;
 
-impl Sink for Silent {
+impl Sink for NullSink {
     fn event(&self, _: &WatchedEvent) {}
     fn log(&self, _: Level, _: &str) {}
 }
@@ -77,11 +77,11 @@ pub fn own_server(words: &[String]) -> Option<&String> {
     }
 }
 
-fn compare(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let names = [&given.arguments[1], &given.arguments[2]];
+fn compare(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let names = [&args.arguments[1], &args.arguments[2]];
     let connect = |name: &String| {
         let address = Address::parse(name).map_err(Failure::malformed)?;
-        let client = Client::connect(address, context.options.clone(), Arc::new(Silent));
+        let client = Client::connect(address, context.options.clone(), Arc::new(NullSink));
         client.map_err(|error| Failure::malformed(format!("{name}: {error}")))
     };
     let [mut a, mut b] = [connect(names[0])?, connect(names[1])?];
@@ -196,9 +196,13 @@ fn compare_batch(
 }
 
 fn read(client: &Client, znodes: &[Unsettled]) -> Result<Vec<Reading>, Error> {
-    let mut tickets = Vec::new();
+    let mut pending = Vec::new();
     for Unsettled { path, .. } in znodes {
-        tickets.push((client.data_later(path, false)?, client.acl_later(path)?, client.children_later(path, false)?));
+        pending.push((
+            client.start_get_data(path, false)?,
+            client.start_get_acl(path)?,
+            client.start_get_children(path, false)?,
+        ));
     }
     let reading = |(data, acl, names): (Result<_, Error>, Result<_, Error>, Result<_, Error>)| {
         let (data, stat): (Option<Vec<u8>>, Stat) = data?;
@@ -206,7 +210,7 @@ fn read(client: &Client, znodes: &[Unsettled]) -> Result<Vec<Reading>, Error> {
         let (names, _): (Vec<String>, Stat) = names?;
         Ok((data, stat, acl, names.into_iter().collect()))
     };
-    let readings = tickets.into_iter().map(|(data, acl, names)| {
+    let readings = pending.into_iter().map(|(data, acl, names)| {
         let read: Result<_, Error> = reading((data.wait(), acl.wait(), names.wait()));
         match read {
             // Only errors from the server count, not those of the connection.

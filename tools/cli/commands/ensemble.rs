@@ -17,7 +17,7 @@ pub const COMMANDS: &[Command] = &[
         0,
         config,
     )
-    .explained("Prints the members of the ensemble.", "config -c"),
+    .with_help("Prints the members of the ensemble.", "config -c"),
     Command::new(
         "reconfig",
         "[-s] [-v version] [[-file path] | [-members serverID=host:port1:port2;port3[,...]*]] | \
@@ -33,17 +33,17 @@ pub const COMMANDS: &[Command] = &[
         0,
         reconfig,
     )
-    .explained(
+    .with_help(
         "Changes the members of the ensemble. The server needs reconfigEnabled=true.",
         "reconfig -add 4=10.0.0.4:2888:3888;2181 -remove 3",
     ),
 ];
 
-fn config(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let (data, stat) = context.client.config(given.has("w"))?;
+fn config(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let (data, stat) = context.client.config(args.has("w"))?;
     let text = String::from_utf8_lossy(data.as_deref().unwrap_or(b"null")).into_owned();
     let (version, servers) = client_servers(&text);
-    if given.has("c") {
+    if args.has("c") {
         context.out.line(format_args!("{version} {}", servers.join(",")));
     } else {
         context.out.line(&text);
@@ -51,7 +51,7 @@ fn config(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> 
     context.out.put("config", text.lines().collect::<Vec<_>>());
     context.out.put("version", version);
     context.out.put("clientServers", servers);
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 
@@ -72,26 +72,26 @@ fn client_servers(config: &str) -> (String, Vec<String>) {
     (version, servers)
 }
 
-fn reconfig(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let is_whole = given.has("file") || given.has("members");
-    if !is_whole && !given.has("add") && !given.has("remove") {
+fn reconfig(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let is_whole = args.has("file") || args.has("members");
+    if !is_whole && !args.has("add") && !args.has("remove") {
         let command = COMMANDS.iter().find(|command| command.name == "reconfig").expect("it is listed above");
         return Err(Failure::malformed(command.usage(context.out.is_apaches())));
     }
-    let from_version = given.value("v").map_or(Ok(-1), |text| i64::from_str_radix(text, 16));
+    let from_version = args.value("v").map_or(Ok(-1), |text| i64::from_str_radix(text, 16));
     let from_version =
         from_version.map_err(|_| Failure::malformed("-v must be followed by a long (configuration version)"))?;
-    if is_whole && (given.has("add") || given.has("remove")) {
+    if is_whole && (args.has("add") || args.has("remove")) {
         return Err(Failure::malformed(
             "Can't use -file or -members together with -add or -remove (mixing incremental and non-incremental modes \
              is not allowed)",
         ));
     }
-    if given.has("file") && given.has("members") {
+    if args.has("file") && args.has("members") {
         return Err(Failure::malformed("Can't use -file and -members together (conflicting non-incremental modes)"));
     }
-    let lower = |flag| given.value(flag).map(str::to_lowercase);
-    let members = match given.value("file") {
+    let lower = |flag| args.value(flag).map(str::to_lowercase);
+    let members = match args.value("file") {
         Some(file) => Some(members_of(file)?),
         None => lower("members").as_deref().map(with_prefix),
     };
@@ -102,7 +102,7 @@ fn reconfig(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure
     let text = String::from_utf8_lossy(config.as_deref().unwrap_or_default()).into_owned();
     context.out.line(format_args!("Committed new configuration:\n{text}"));
     context.out.put("config", text.lines().collect::<Vec<_>>());
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 

@@ -21,14 +21,14 @@ use crate::screen::Follow;
 
 pub const COMMANDS: &[Command] =
     &[Command::extra("watch", "[-n] path", &[switch("n", "The znode alone, not what is below it")], (1, 1), watch)
-        .explained("Shows every change of a znode and of all below it, until Ctrl-C.", "watch /app")];
+        .with_help("Shows every change of a znode and of all below it, until Ctrl-C.", "watch /app")];
 
 /// Most characters of the data that a line shows.
 const PREVIEW_CHARACTERS: usize = 80;
 
-fn watch(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = given.arguments[1].as_str();
-    let is_recursive = !given.has("n");
+fn watch(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = args.arguments[1].as_str();
+    let is_recursive = !args.has("n");
     let events = context.screen.follow(path);
     let result = context.client.add_watch(path, is_recursive).map_err(Failure::from).and_then(|is_new| {
         let what = if is_recursive { " and all below it" } else { "" };
@@ -131,12 +131,12 @@ impl Changes<'_, '_> {
                 if !self.has_zxids {
                     self.since = self.since.max(self.context.client.last_zxid());
                 }
-                self.say("Disconnected: looking for a server");
+                self.print_notice("Disconnected: looking for a server");
                 Ok(true)
             }
             KeeperState::SyncConnected | KeeperState::ConnectedReadOnly => {
                 if std::mem::take(&mut self.is_lost) {
-                    self.say("Connected again");
+                    self.print_notice("Connected again");
                     self.catch_up();
                 }
                 Ok(true)
@@ -179,7 +179,7 @@ impl Changes<'_, '_> {
         }
     }
 
-    fn say(&self, text: &str) {
+    fn print_notice(&self, text: &str) {
         let text = paint(&format!("{} --- {text}", now()), Color::Yellow, self.context.out.paints());
         self.context.out.painted_line(text);
     }

@@ -48,7 +48,7 @@ pub struct Command {
     /// How the options can be combined.
     pub choice: Choice,
     /// Whether the usage text lists the options.
-    pub explains: bool,
+    pub lists_options: bool,
     /// The least and greatest number of arguments. Most of Apache's commands ignore extra ones.
     pub arguments: (usize, usize),
     /// A deprecated form of the arguments.
@@ -80,7 +80,7 @@ impl Command {
             takes,
             flags,
             choice: Choice::Any,
-            explains: false,
+            lists_options: false,
             arguments: (least, usize::MAX),
             former: None,
             run,
@@ -92,7 +92,7 @@ impl Command {
     }
 
     /// Adds the texts for `help`.
-    const fn explained(self, about: &'static str, example: &'static str) -> Command {
+    const fn with_help(self, about: &'static str, example: &'static str) -> Command {
         Command { about, example, ..self }
     }
 
@@ -105,10 +105,10 @@ impl Command {
         run: Run,
     ) -> Command {
         let command = Command::new(name, takes, flags, 0, run);
-        Command { arguments, explains: true, is_extra: true, ..command }
+        Command { arguments, lists_options: true, is_extra: true, ..command }
     }
 
-    fn form(&self, is_apaches: bool) -> (&'static str, &'static [Flag]) {
+    fn syntax(&self, is_apaches: bool) -> (&'static str, &'static [Flag]) {
         match self.own {
             Some(own) if !is_apaches => own,
             _ => (self.takes, self.flags),
@@ -117,9 +117,9 @@ impl Command {
 
     /// The text after invalid arguments.
     pub fn usage(&self, is_apaches: bool) -> String {
-        let (takes, flags) = self.form(is_apaches);
+        let (takes, flags) = self.syntax(is_apaches);
         let head = format!("{} {takes}", self.name);
-        if self.explains && !flags.is_empty() { format!("{head}\n{}", flags::usage(flags)) } else { head }
+        if self.lists_options && !flags.is_empty() { format!("{head}\n{}", flags::usage(flags)) } else { head }
     }
 
     /// The error after invalid arguments.
@@ -132,29 +132,32 @@ impl Command {
     /// Parses the arguments and executes the command.
     pub fn run(&self, context: &mut Context<'_>, words: &[String]) -> Result<(), Failure> {
         let is_apaches = context.out.is_apaches();
-        let flags = self.form(is_apaches).1;
-        let malformed = |text: String| match text.split_once("Exception: ") {// Without the name of a Java class.Some((_, why)) if !is_apaches =>Failure::malformed(format!("{why}\n{}", self.misused(false).text)),_ => Failure::malformed(text),
+        let flags = self.syntax(is_apaches).1;
+        let malformed = |text: String| match text.split_once("Exception: ") {
+            // Without the name of a Java class.
+            Some((_, why)) if !is_apaches => Failure::malformed(format!("{why}\n{}", self.misused(false).text)),
+            _ => Failure::malformed(text),
         };
-        let mut given = flags::parse(flags, self.choice, words).map_err(malformed)?;
+        let mut args = flags::parse(flags, self.choice, words).map_err(malformed)?;
         let (least, most) = self.arguments;
-        if given.arguments.len() <= least || given.arguments.len() - 1 > most {
+        if args.arguments.len() <= least || args.arguments.len() - 1 > most {
             return Err(self.misused(is_apaches));
         }
         if let Some(former) = &self.former
-            && given.arguments.len() > 2
+            && args.arguments.len() > 2
         {
             context.out.note(former.complaint);
             if former.is_watch {
                 let mut words = words.to_vec();
                 words[2] = "-w".to_owned();
-                given = flags::parse(flags, self.choice, &words).map_err(malformed)?;
+                args = flags::parse(flags, self.choice, &words).map_err(malformed)?;
             }
         }
         // The rewriting may have removed the path.
-        if given.arguments.len() <= least {
+        if args.arguments.len() <= least {
             return Err(self.misused(is_apaches));
         }
-        (self.run)(context, &given)
+        (self.run)(context, &args)
     }
 }
 
@@ -176,8 +179,8 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
 }
 
 /// The number after an option.
-fn number<T: std::str::FromStr>(given: &ParsedArgs, flag: &str, default: T, kind: &str) -> Result<T, Failure> {
-    let Some(text) = given.value(flag) else { return Ok(default) };
+fn number<T: std::str::FromStr>(args: &ParsedArgs, flag: &str, default: T, kind: &str) -> Result<T, Failure> {
+    let Some(text) = args.value(flag) else { return Ok(default) };
     text.parse().map_err(|_| Failure::malformed(format!("-{flag} argument must be {kind} value")))
 }
 

@@ -52,10 +52,10 @@ const SET_FLAGS: &[Flag] = &[
 ];
 
 const SET: Command = Command {
-    explains: true,
+    lists_options: true,
     own: Some(("path data|-f file [-s] [-v version] [-b]", SET_FLAGS)),
     ..Command::new("set", "path data [-s] [-v version] [-b]", SET_FLAGS.split_at(3).0, 1, set)
-        .explained("Replaces the data of a znode.", "set /app \"new data\"")
+        .with_help("Replaces the data of a znode.", "set /app \"new data\"")
 };
 
 /// The options of `create` in Apache's shell, `-p` and `-f`.
@@ -82,7 +82,7 @@ pub const COMMANDS: &[Command] = &[
             1,
             ls,
         )
-        .explained("Lists the children of a znode.", "ls /app")
+        .with_help("Lists the children of a znode.", "ls /app")
     },
     Command {
         own: Some(("[-p] [-s] [-e] [-c] [-t ttl] path [data|-f file] [acl]", CREATE_FLAGS)),
@@ -93,7 +93,7 @@ pub const COMMANDS: &[Command] = &[
             1,
             create,
         )
-        .explained(
+        .with_help(
             "Creates a znode. An ephemeral one is deleted when this session ends. A sequential one gets a number after \
              its name. A container is deleted when its last child has been. One with a ttl is deleted when it has had \
              no children and no changes for so many ms. With -p, missing parents are created too, without data.",
@@ -102,7 +102,7 @@ pub const COMMANDS: &[Command] = &[
     },
     Command {
         former: former("'get path [watch]' has been deprecated. Please use 'get [-s] [-w] path' instead.", true),
-        explains: true,
+        lists_options: true,
         own: Some(("[-s] [-w] [-b] [-x] path [-f file]", GET_FLAGS)),
         ..Command::new(
             "get",
@@ -111,7 +111,7 @@ GET_FLAGS.split_at(4).0,
             1,
             get,
         )
-        .explained("Prints the data of a znode.", "get -s /app")
+        .with_help("Prints the data of a znode.", "get -s /app")
     },
     SET,
     Command {
@@ -120,57 +120,57 @@ GET_FLAGS.split_at(4).0,
             false,
         ),
         ..Command::new("delete", "[-v version] path", &[valued("v", "version")], 1, delete)
-            .explained("Deletes a znode that has no children.", "delete /app")
+            .with_help("Deletes a znode that has no children.", "delete /app")
     },
     Command::new("deleteall", "path [-b batch size]", &[valued("b", "batch size")], 1, delete_all)
-        .explained("Deletes a znode and all below it.", "deleteall /app"),
+        .with_help("Deletes a znode and all below it.", "deleteall /app"),
     Command {
         former: former("'stat path [watch]' has been deprecated. Please use 'stat [-w] path' instead.", true),
         ..Command::new("stat", "[-w] path", &[switch("w", "watch")], 1, stat)
-            .explained("Prints the metadata of a znode: its transactions, times, versions and size.", "stat /app")
+            .with_help("Prints the metadata of a znode: its transactions, times, versions and size.", "stat /app")
     },
     Command::new("sync", "path", &[], 1, sync)
-        .explained("Waits until this server has everything that the leader had committed.", "sync /"),
+        .with_help("Waits until this server has everything that the leader had committed.", "sync /"),
     Command::new("getEphemerals", "path", &[], 0, get_ephemerals)
-        .explained("Lists the ephemeral znodes of this session.", "getEphemerals /app"),
+        .with_help("Lists the ephemeral znodes of this session.", "getEphemerals /app"),
     Command::new("getAllChildrenNumber", "path", &[], 1, get_all_children_number)
-        .explained("Counts the znodes below a znode.", "getAllChildrenNumber /app"),
+        .with_help("Counts the znodes below a znode.", "getAllChildrenNumber /app"),
 ];
 
-fn ls(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
-    let watch = given.has("w");
-    if given.has("?") {
+fn ls(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
+    let watch = args.has("w");
+    if args.has("?") {
         let flags = COMMANDS[0].flags;
         context.out.line(format_args!("usage: ls [options] path\n{}", flags::usage(flags).trim_end()));
     }
-    if given.has("R") {
+    if args.has("R") {
         return visit(context.client, path, watch, &mut |path| {
             context.out.line(path);
             context.out.push("paths", path);
             context.out.check()
         });
     }
-    let (mut children, stat) = Lists::of(context.client, path).ask(path, watch)?.wait()?;
+    let (mut children, stat) = Lists::of(context.client, path).request(path, watch)?.wait()?;
     children.sort();
     context.out.line(format_args!("[{}]", children.join(", ")));
     context.out.put("path", path.as_str());
     context.out.put("children", children);
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 
-fn create(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let is_ephemeral = given.has("e");
-    let is_sequential = given.has("s");
-    let is_container = given.has("c");
-    let has_ttl = given.has("t");
+fn create(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let is_ephemeral = args.has("e");
+    let is_sequential = args.has("s");
+    let is_container = args.has("c");
+    let has_ttl = args.has("t");
     if is_container && (is_ephemeral || is_sequential) {
         return Err(Failure::malformed(
             "-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.",
         ));
     }
-    let ttl_ms = number(given, "t", 0i64, "a long")?;
+    let ttl_ms = number(args, "t", 0i64, "a long")?;
     if has_ttl && is_ephemeral {
         return Err(Failure::malformed("TTLs cannot be used with Ephemeral znodes"));
     }
@@ -189,16 +189,16 @@ fn create(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> 
         (_, _, _, true) => CreateMode::PersistentWithTtl,
         _ => CreateMode::Persistent,
     };
-    let (data, rest) = data_of(context, given)?;
-    if given.has("f") && (rest.len() > 1 || rest.first().is_some_and(|acl| !acl.contains(':'))) {
+    let (data, rest) = data_of(context, args)?;
+    if args.has("f") && (rest.len() > 1 || rest.first().is_some_and(|acl| !acl.contains(':'))) {
         return Err(Failure::malformed("With -f, only an ACL may follow the path"));
     }
     let data = data.as_deref();
     let acl = rest.first().map_or_else(|| Ok(acl::open()), |text| acl::parse(text, context.out))?;
-    if given.has("p") {
-        create_parents(context.client, &given.arguments[1], &acl)?;
+    if args.has("p") {
+        create_parents(context.client, &args.arguments[1], &acl)?;
     }
-    let created = context.client.create(&given.arguments[1], data, &acl, mode, ttl_ms).inspect_err(|error| {
+    let created = context.client.create(&args.arguments[1], data, &acl, mode, ttl_ms).inspect_err(|error| {
         if error.is(code::INVALID_ACL) && context.out.is_apaches() {
             context.out.note(error);
         } else if error.is(code::EPHEMERAL_ON_LOCAL_SESSION) {
@@ -225,13 +225,13 @@ fn create_parents(client: &Client, path: &str, acl: &[Acl]) -> Result<(), Error>
     Ok(())
 }
 
-fn get(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
-    let file = given.value("f");
-    if file.is_some() && (given.has("x") || given.has("b")) || file == Some("-") && context.out.is_json() {
+fn get(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
+    let file = args.value("f");
+    if file.is_some() && (args.has("x") || args.has("b")) || file == Some("-") && context.out.is_json() {
         return Err(Failure::malformed("-f writes the exact bytes: leave out -b, -x and --json"));
     }
-    let (data, stat) = context.client.data(path, given.has("w"))?;
+    let (data, stat) = context.client.data(path, args.has("w"))?;
     let bytes = data.as_deref().unwrap_or(b"null");
     if let Some(file) = file {
         match (file, data.as_deref().unwrap_or_default()) {
@@ -240,52 +240,52 @@ fn get(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
                 std::fs::write(file, exact).map_err(|error| Failure::malformed(format!("{file}: {error}")))?
             }
         }
-    } else if given.has("x") {
+    } else if args.has("x") {
         context.out.line(hex_dump(bytes));
-    } else if given.has("b") {
+    } else if args.has("b") {
         context.out.line(base64(bytes));
     } else {
-        context.out.data(bytes, !given.has("s") && !context.is_input_taken);
+        context.out.data(bytes, !args.has("s") && !context.is_input_taken);
     }
     let (value, encoding) = match &data {
-        Some(data) if given.has("b") => (base64(data).into(), "base64"),
+        Some(data) if args.has("b") => (base64(data).into(), "base64"),
         data => data_json(data.as_deref()),
     };
     context.out.put("path", path.as_str());
     context.out.put("data", value);
     context.out.put("encoding", encoding);
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 
-fn set(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
-    if given.has("f") == (given.arguments.len() > 2) {
+fn set(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
+    if args.has("f") == (args.arguments.len() > 2) {
         return Err(SET.misused(context.out.is_apaches()));
     }
     // Apache's shell would write the first word alone.
-    if given.arguments.len() > 3 && !context.out.is_apaches() {
-        let data = given.arguments[2..].join(" ");
+    if args.arguments.len() > 3 && !context.out.is_apaches() {
+        let data = args.arguments[2..].join(" ");
         return Err(Failure::malformed(format!("Put data with blanks in quotes: set {path} \"{data}\"")));
     }
-    let mut data = data_of(context, given)?.0.unwrap_or_default();
-    if given.has("b") {
+    let mut data = data_of(context, args)?.0.unwrap_or_default();
+    if args.has("b") {
         // The program base64 wraps its lines.
-        data.retain(|byte| !(given.has("f") && byte.is_ascii_whitespace()));
+        data.retain(|byte| !(args.has("f") && byte.is_ascii_whitespace()));
         data = from_base64(&String::from_utf8_lossy(&data))?;
     }
-    let version = number(given, "v", -1i32, "an int")?;
+    let version = number(args, "v", -1i32, "an int")?;
     let stat =
         context.client.set_data(path, Some(&data), version).map_err(|error| explain_size(context, error, &data))?;
     context.out.put("path", path.as_str());
-    context.out.stat(&stat, given.has("s"));
+    context.out.stat(&stat, args.has("s"));
     Ok(())
 }
 
 /// The data of `create` or `set`, from `-f` or from the argument behind the path, and the arguments that follow.
-fn data_of<'a>(context: &Context<'_>, given: &'a ParsedArgs) -> Result<(Option<Vec<u8>>, &'a [String]), Failure> {
-    let rest = &given.arguments[2..];
-    let Some(file) = given.value("f") else {
+fn data_of<'a>(context: &Context<'_>, args: &'a ParsedArgs) -> Result<(Option<Vec<u8>>, &'a [String]), Failure> {
+    let rest = &args.arguments[2..];
+    let Some(file) = args.value("f") else {
         if rest.first().is_some_and(|data| data == "-") && !context.out.is_apaches() {
             context.out.note("The data is the text \"-\". To read standard input, write -f -");
         }
@@ -322,10 +322,10 @@ pub fn from_base64(text: &str) -> Result<Vec<u8>, Failure> {
     engine.decode(text).map_err(|error| Failure::malformed(format!("The data is not base64: {error}")))
 }
 
-fn delete(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn delete(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     check_deletable(context, path)?;
-    context.client.delete(path, number(given, "v", -1i32, "an int")?)?;
+    context.client.delete(path, number(args, "v", -1i32, "an int")?)?;
     context.out.put("deleted", path.as_str());
     Ok(())
 }
@@ -338,9 +338,9 @@ fn check_deletable(context: &Context<'_>, path: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn delete_all(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let batch = number(given, "b", BATCH, "an int")?;
-    let root = &given.arguments[1];
+fn delete_all(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let batch = number(args, "b", BATCH, "an int")?;
+    let root = &args.arguments[1];
     check_deletable(context, root)?;
     let tree = subtree(context.client, root, own_progress_of(context, root).named("Listing"))?;
     let mut progress = own_progress_of(context, root).named("Deleting");
@@ -363,7 +363,7 @@ fn delete_all(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
         let text = "Failed to delete some node(s) in the subtree!";
         context.out.note(text);
         if !context.out.is_apaches() {
-            context.out.note(Failure::from(error).explained());
+            context.out.note(Failure::from(error).full_text());
         }
         context.out.put("failed", true);
         return context.out.tolerate(Failure::malformed(text));
@@ -378,15 +378,15 @@ fn subtree(client: &Client, root: &str, mut progress: Progress) -> Result<Vec<St
     const AHEAD: usize = 64;
     let lists = Lists::below(client, root);
     let mut tree = vec![root.to_owned()];
-    let mut under_way = VecDeque::new();
-    let mut asked = 0;
+    let mut in_flight = VecDeque::new();
+    let mut requested = 0;
     for listed in 0.. {
         progress.at(listed as u64);
-        while asked < tree.len() && under_way.len() < AHEAD {
-            under_way.push_back(lists.ask(&tree[asked], false)?);
-            asked += 1;
+        while requested < tree.len() && in_flight.len() < AHEAD {
+            in_flight.push_back(lists.request(&tree[requested], false)?);
+            requested += 1;
         }
-        let Some(listing) = under_way.pop_front() else { break };
+        let Some(listing) = in_flight.pop_front() else { break };
         let (names, _) = listing.wait()?;
         let parent = tree[listed].clone();
         tree.extend(names.iter().map(|name| path::join(&parent, name)));
@@ -417,11 +417,11 @@ fn delete_in_batches(
     progress: &mut Progress,
     deleted: &mut usize,
 ) -> Result<(), Error> {
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut rest = tree;
     let mut result = Ok(());
     loop {
-        if !rest.is_empty() && under_way.len() < BATCHES_IN_FLIGHT_MAX {
+        if !rest.is_empty() && in_flight.len() < BATCHES_IN_FLIGHT_MAX {
             let mut bytes = 0;
             let fits = |path: &&String| {
                 // The header of a part, the length of its path, and the version.
@@ -432,11 +432,11 @@ fn delete_in_batches(
             let (earlier, paths) = rest.split_at(rest.len() - count);
             rest = earlier;
             let ops: Vec<Op<'_>> = paths.iter().rev().map(|path| Op::Delete { path }).collect();
-            under_way.push_back((paths, client.multi_later(&ops)));
+            in_flight.push_back((paths, client.start_multi(&ops)));
             continue;
         }
-        let Some((paths, ticket)) = under_way.pop_front() else { return result };
-        result = result.and(ticket.wait().and_then(|failed| match failed {
+        let Some((paths, pending)) = in_flight.pop_front() else { return result };
+        result = result.and(pending.wait().and_then(|failed| match failed {
             None => {
                 *deleted += paths.len();
                 Ok(())
@@ -450,17 +450,17 @@ fn delete_in_batches(
     }
 }
 
-fn stat(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
-    let stat = context.client.exists(path, given.has("w"))?;
+fn stat(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
+    let stat = context.client.exists(path, args.has("w"))?;
     let stat = stat.ok_or_else(|| Error::Keeper { code: code::NO_NODE, path: Some(path.clone()) })?;
     context.out.put("path", path.as_str());
     context.out.stat(&stat, true);
     Ok(())
 }
 
-fn sync(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    match context.client.sync(&given.arguments[1]) {
+fn sync(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    match context.client.sync(&args.arguments[1]) {
         Ok(()) => {
             context.out.line("Sync is OK");
             context.out.put("rc", 0);
@@ -475,8 +475,8 @@ fn sync(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     }
 }
 
-fn get_ephemerals(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let prefix = given.arguments.get(1).map_or("/", String::as_str);
+fn get_ephemerals(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let prefix = args.arguments.get(1).map_or("/", String::as_str);
     let chroot = context.client.chroot();
     let paths = if chroot.is_none() || context.out.is_apaches() {
         context.client.ephemerals(prefix)?
@@ -490,8 +490,8 @@ fn get_ephemerals(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), F
     Ok(())
 }
 
-fn get_all_children_number(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn get_all_children_number(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     let number = context.client.descendants(path)?;
     context.out.line(number);
     context.out.put("path", path.as_str());

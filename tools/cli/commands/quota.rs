@@ -64,7 +64,7 @@ pub const COMMANDS: &[Command] = &[
         own: Some(("-n|-b|-N|-B|-w val path", SET_OWN)),
         ..Command::new("setquota", "-n|-b|-N|-B val path", SET, 1, set_quota)
     }
-    .explained(
+    .with_help(
         "Limits the znodes (-n, -N), the bytes (-b, -B) or the write rate (-w) of a subtree. Above a soft quota \
          the server logs a warning. Above a hard quota it refuses writes, if its configuration has enforceQuota=true. \
          The rate limit, in writes per second, delays writes. Each ringkeeper server applies it to its own clients; \
@@ -72,13 +72,13 @@ pub const COMMANDS: &[Command] = &[
         "setquota -N 1000 /app",
     ),
     Command::new("listquota", "path", &[], 1, list_quota)
-        .explained("Prints the quotas of a subtree, and how much of them is used.", "listquota /app"),
+        .with_help("Prints the quotas of a subtree, and how much of them is used.", "listquota /app"),
     Command {
         choice: Choice::One,
         own: Some(("[-n|-b|-N|-B|-w] path", DELETE_OWN)),
         ..Command::new("delquota", "[-n|-b|-N|-B] path", DELETE, 1, delete_quota)
     }
-    .explained("Removes all quotas of a subtree, or one of them.", "delquota -N /app"),
+    .with_help("Removes all quotas of a subtree, or one of them.", "delquota -N /app"),
 ];
 
 /// Limits or counts as stored in a znode: `count=5,bytes=-1=;byteHardLimit=-1`. -1 means none.
@@ -173,8 +173,8 @@ impl<'a> Quotas<'a> {
 }
 
 /// The requested limit, or a text if the value is invalid.
-fn wanted(given: &ParsedArgs) -> Result<(&'static str, i64), &'static str> {
-    let chosen = KINDS.iter().find_map(|(flag, key, what)| Some((given.value(flag)?, *key, *what)));
+fn wanted(args: &ParsedArgs) -> Result<(&'static str, i64), &'static str> {
+    let chosen = KINDS.iter().find_map(|(flag, key, what)| Some((args.value(flag)?, *key, *what)));
     let (text, key, what) = chosen.expect("the command requires one of them, and each a value");
     let number = "NumberFormatException happens when parsing the option value";
     let value = match what {
@@ -189,8 +189,8 @@ fn wanted(given: &ParsedArgs) -> Result<(&'static str, i64), &'static str> {
     }
 }
 
-fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn set_quota(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     let quotas = Quotas::of(context);
     let target = &quotas.target(path)?;
     if target.starts_with(ROOT) {
@@ -198,7 +198,7 @@ fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failur
         context.out.note(&text);
         return context.out.tolerate(Failure::malformed(text));
     }
-    let (key, value) = match wanted(given) {
+    let (key, value) = match wanted(args) {
         Ok(wanted) => wanted,
         Err(text) => {
             // The second text names a class of Java.
@@ -214,7 +214,7 @@ fn set_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failur
     }
     check_below(&quotas, target)?;
     check_above(&quotas, target)?;
-    let place = make_place(client, target)?;
+    let place = create_quota_path(client, target)?;
     let limits_path = format!("{place}/{LIMITS}");
     let stats_path = format!("{place}/{STATS}");
     let limits = if client.exists(&limits_path, false)?.is_none() {
@@ -283,7 +283,7 @@ fn check_above(quotas: &Quotas<'_>, target: &str) -> Result<(), Failure> {
 }
 
 /// Creates the parent znodes for the quota of `path`.
-fn make_place(client: &Client, path: &str) -> Result<String, Failure> {
+fn create_quota_path(client: &Client, path: &str) -> Result<String, Failure> {
     let mut place = ROOT.to_owned();
     make_if_missing(client, "/zookeeper")?;
     make_if_missing(client, ROOT)?;
@@ -308,8 +308,8 @@ fn make(client: &Client, path: &str, data: Option<&[u8]>) -> Result<(), Error> {
     client.create(path, data, &acl::open(), CreateMode::Persistent, -1).map(drop)
 }
 
-fn list_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn list_quota(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     let quotas = Quotas::of(context);
     let target = quotas.target(path)?;
     let limits_path = format!("{ROOT}{target}/{LIMITS}");
@@ -360,8 +360,8 @@ fn table(limits: &StatsTrack, stats: &StatsTrack) -> String {
     rows.join("\n")
 }
 
-fn delete_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let path = &given.arguments[1];
+fn delete_quota(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let path = &args.arguments[1];
     context.out.put("path", path.as_str());
     let quotas = Quotas::of(context);
     let client = &quotas.client;
@@ -373,7 +373,7 @@ fn delete_quota(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Fai
         return Ok(());
     }
     let mut limits = StatsTrack::parse(client.data(&limits_path, false)?.0.as_deref())?;
-    let chosen: Vec<&str> = KINDS.iter().filter(|(flag, ..)| given.has(flag)).map(|(_, key, _)| *key).collect();
+    let chosen: Vec<&str> = KINDS.iter().filter(|(flag, ..)| args.has(flag)).map(|(_, key, _)| *key).collect();
     if chosen.is_empty() {
         context.out.put("limits", Value::Null);
         return remove(client, place);

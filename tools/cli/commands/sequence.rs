@@ -26,7 +26,7 @@ pub fn restore(client: &Client, mut wanted: Vec<(&str, u32)>) -> Vec<String> {
     wanted.sort_by_key(|(_, counter)| *counter);
     let mut budget = FILLERS_MAX;
     let warning = |(path, counter)| {
-        let why = raise(client, path, counter, &mut budget).err()?.explained();
+        let why = raise(client, path, counter, &mut budget).err()?.full_text();
         Some(counter_warning(path, counter, &why))
     };
     wanted.into_iter().filter_map(warning).collect()
@@ -44,7 +44,7 @@ fn raise(client: &Client, parent: &str, wanted: u32, budget: &mut u32) -> Result
         let pairs = missing.min(pairs_max);
         let create = || Op::Create { path: &path, data: None, acl: &acl, mode: CreateMode::Persistent, ttl_ms: 0 };
         let ops: Vec<Op<'_>> = (0..pairs).flat_map(|_| [create(), Op::Delete { path: &path }]).collect();
-        if let Some((_, code)) = client.multi_later(&ops).wait()? {
+        if let Some((_, code)) = client.start_multi(&ops).wait()? {
             return Err(Error::Keeper { code, path: Some(parent.to_owned()) }.into());
         }
         missing -= pairs;

@@ -24,7 +24,7 @@ pub const COMMANDS: &[Command] = &[Command::extra(
     (0, 1),
     du,
 )
-.explained(
+.with_help(
     "Lists the largest subtrees below a path, or below /. It lists every znode, and counts the bytes of paths and data.",
     "du -L 2 /app",
 )];
@@ -37,10 +37,10 @@ struct Subtree {
     is_protected: bool,
 }
 
-fn du(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let root = given.arguments.get(1).map_or("/", String::as_str);
-    let depth_max: usize = number(given, "L", 1, "a whole")?;
-    let shown: usize = number(given, "n", 20, "a whole")?;
+fn du(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let root = args.arguments.get(1).map_or("/", String::as_str);
+    let depth_max: usize = number(args, "L", 1, "a whole")?;
+    let shown: usize = number(args, "n", 20, "a whole")?;
     let mut subtrees = Vec::new();
     let mut refused = None;
     // The indexes of the subtrees that contain the current znode.
@@ -70,7 +70,7 @@ fn du(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
     }
     drop(progress);
     let Some((all, below)) = subtrees.split_first_mut() else { return Ok(()) };
-    let by_count = given.has("c");
+    let by_count = args.has("c");
     below.sort_by_key(|it| Reverse(if by_count { (it.znodes, it.bytes) } else { (it.bytes, it.znodes) }));
     context.out.line(format_args!("{:>10}  {:>10}  PATH", "SIZE", "ZNODES"));
     context.out.put("subtrees", json!([]));

@@ -25,7 +25,7 @@ pub const COMMANDS: &[Command] = &[
         (1, 1),
         tree,
     )
-    .explained("Draws a znode and all below it.", "tree -L 2 /app"),
+    .with_help("Draws a znode and all below it.", "tree -L 2 /app"),
     Command::extra(
         "find",
         "[path] glob",
@@ -33,7 +33,7 @@ pub const COMMANDS: &[Command] = &[
         (1, 2),
         find,
     )
-    .explained(
+    .with_help(
         "Lists the znodes below a path, or all, that match a pattern. In a pattern * stands for any text within a name, \
          ? for one character, [a-z] for one of these, and ** for any number of names. A pattern without a slash is \
          compared with the last name of a path, any other with the whole path.",
@@ -55,7 +55,7 @@ pub fn visit(
     let mut below = vec![path.to_owned()];
     let lists = Lists::below(client, path);
     while let Some(parent) = below.pop() {
-        let mut names = match lists.ask(&parent, watch)?.wait() {
+        let mut names = match lists.request(&parent, watch)?.wait() {
             // The znode was deleted after it was listed.
             Err(error) if error.is(code::NO_NODE) => continue,
             result => result?.0,
@@ -91,21 +91,21 @@ pub struct Visit {
 pub struct Walk<'a> {
     lists: Lists<'a>,
     depth_max: usize,
-    levels: Vec<Level<'a>>,
+    levels: Vec<WalkLevel<'a>>,
     /// Paths whose subtrees are skipped.
     skipped: &'static [&'static str],
 }
 
-struct Level<'a> {
+struct WalkLevel<'a> {
     /// Paths to visit. The first ones are requested already.
     paths: VecDeque<String>,
-    asked: VecDeque<Result<Listing<'a>, Error>>,
+    requested: VecDeque<Result<Listing<'a>, Error>>,
 }
 
 impl<'a> Walk<'a> {
     /// Walks from `root` to at most `depth_max` levels below it.
     pub fn new(client: &'a Client, root: &str, depth_max: usize) -> Walk<'a> {
-        let level = Level { paths: VecDeque::from([root.to_owned()]), asked: VecDeque::new() };
+        let level = WalkLevel { paths: VecDeque::from([root.to_owned()]), requested: VecDeque::new() };
         Walk { lists: Lists::below(client, root), depth_max, levels: vec![level], skipped: &[] }
     }
 
@@ -122,10 +122,10 @@ impl Iterator for Walk<'_> {
         loop {
             let depth = self.levels.len() - 1;
             let level = self.levels.last_mut()?;
-            while level.asked.len() < AHEAD
-                && let Some(path) = level.paths.get(level.asked.len())
+            while level.requested.len() < AHEAD
+                && let Some(path) = level.paths.get(level.requested.len())
             {
-                level.asked.push_back(self.lists.ask(path, false));
+                level.requested.push_back(self.lists.request(path, false));
             }
             let Some(path) = level.paths.pop_front() else {
                 self.levels.pop();
@@ -134,7 +134,7 @@ impl Iterator for Walk<'_> {
                 }
                 continue;
             };
-            let listing = level.asked.pop_front().expect("the first paths have been requested");
+            let listing = level.requested.pop_front().expect("the first paths have been requested");
             let is_last = level.paths.is_empty();
             let mut has_sequence = false;
             let stat = match listing.and_then(Listing::wait) {
@@ -146,7 +146,7 @@ impl Iterator for Walk<'_> {
                     if depth < self.depth_max {
                         let children = names.iter().map(|name| path::join(&path, name));
                         let paths = children.filter(|child| !self.skipped.contains(&child.as_str())).collect();
-                        self.levels.push(Level { paths, asked: VecDeque::new() });
+                        self.levels.push(WalkLevel { paths, requested: VecDeque::new() });
                     }
                     Ok(stat)
                 }
@@ -156,9 +156,9 @@ impl Iterator for Walk<'_> {
     }
 }
 
-fn tree(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let root = &given.arguments[1];
-    let depth_max = number(given, "L", usize::MAX, "a whole")?;
+fn tree(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let root = &args.arguments[1];
+    let depth_max = number(args, "L", usize::MAX, "a whole")?;
     let mut count = 0;
     let mut refused = None;
     // For each level, whether the current znode is the last child, so that no line continues below it.
@@ -175,7 +175,7 @@ fn tree(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
             Err(error) => return Err(error.into()),
         };
         count += 1;
-        let is_detailed = given.has("s");
+        let is_detailed = args.has("s");
         context.out.painted_line(tree_line(&lasts, &visit.path, stat.as_ref(), is_detailed, context.out.paints()));
         context.out.push("znodes", json!({"path": visit.path, "stat": stat.as_ref().map(stat_json)}));
         context.out.check()?;
@@ -221,8 +221,8 @@ pub fn own_progress_of(context: &Context<'_>, root: &str) -> Progress {
     if context.out.is_apaches() { Progress::new(0, true) } else { progress_of(context.client, root) }
 }
 
-fn find(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let (root, text) = match &given.arguments[1..] {
+fn find(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let (root, text) = match &args.arguments[1..] {
         [root, text] => (root.as_str(), text),
         [text] => ("/", text),
         _ => unreachable!("one or two arguments are there"),

@@ -24,7 +24,7 @@ use crate::flags::{self, ParsedArgs, switch};
 
 pub const COMMANDS: &[Command] = &[
     Command::extra("export", "[-A] path [file]", &[switch("A", "Leave out the access control lists")], (1, 2), export)
-        .explained("Writes a znode and all below it as JSON, to standard output or to a file.", "export /app app.json"),
+        .with_help("Writes a znode and all below it as JSON, to standard output or to a file.", "export /app app.json"),
     Command::extra(
         "import",
         "[-A] [-f] file [path]",
@@ -35,7 +35,7 @@ pub const COMMANDS: &[Command] = &[
         (1, 2),
         import,
     )
-    .explained(
+    .with_help(
         "Creates the znodes of an export, at their own path or at another. The file - is standard input.",
         "import app.json /copy",
     ),
@@ -53,20 +53,20 @@ const READ_AHEAD_BYTES_MAX: usize = 8 << 20;
 pub fn exports_to_output(words: &[String]) -> bool {
     let command = COMMANDS.iter().find(|command| command.name == "export").expect("it is listed above");
     words.first().is_some_and(|name| name == command.name)
-        && flags::parse(command.flags, command.choice, words).is_ok_and(|given| given.arguments.len() == 2)
+        && flags::parse(command.flags, command.choice, words).is_ok_and(|args| args.arguments.len() == 2)
 }
 
-fn export(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let root = given.arguments[1].as_str();
-    let with_acl = !given.has("A");
-    let Some(file) = given.arguments.get(2) else {
+fn export(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let root = args.arguments[1].as_str();
+    let with_acl = !args.has("A");
+    let Some(file) = args.arguments.get(2) else {
         // Not locked, because the client's thread, whose replies this function needs, may print something.
         let mut out = BufWriter::new(io::stdout());
         context.out.begin_stream();
-        context.screen.spare_output(true);
+        context.screen.reserve_stdout(true);
         let written = write_export(context.client, root, with_acl, &mut out)
             .and_then(|counts| out.flush().map(|()| counts).map_err(io_failure("standard output")));
-        context.screen.spare_output(false);
+        context.screen.reserve_stdout(false);
         let counts = written?;
         if counts.ephemerals > 0 {
             eprintln!("{}", counts.text());
@@ -148,26 +148,26 @@ fn write_export(client: &Client, root: &str, with_acl: bool, out: &mut impl Writ
     let reserved = if client.chroot().is_none() { RESERVED } else { &[] };
     let mut progress = progress_of(client, root);
     let mut walk = Walk::new(client, root, usize::MAX).without(reserved).fuse();
-    let mut under_way = VecDeque::new();
-    let mut bytes_under_way = 0;
+    let mut in_flight = VecDeque::new();
+    let mut bytes_in_flight = 0;
     loop {
-        if under_way.len() < READ_AHEAD_MAX
-            && bytes_under_way < READ_AHEAD_BYTES_MAX
+        if in_flight.len() < READ_AHEAD_MAX
+            && bytes_in_flight < READ_AHEAD_BYTES_MAX
             && let Some(visit) = walk.next()
         {
             let stat = visit.stat?;
             if stat.ephemeral_owner != 0 {
                 counts.ephemerals += 1;
             } else {
-                let asked = (client.data_later(&visit.path, false)?, client.acl_later(&visit.path)?);
+                let pending = (client.start_get_data(&visit.path, false)?, client.start_get_acl(&visit.path)?);
                 let bytes = stat.data_length as usize;
-                bytes_under_way += bytes;
-                under_way.push_back((visit.path, visit.depth, visit.has_sequence, bytes, asked));
+                bytes_in_flight += bytes;
+                in_flight.push_back((visit.path, visit.depth, visit.has_sequence, bytes, pending));
             }
             continue;
         }
-        let Some((path, depth, has_sequence, bytes, (data, acl))) = under_way.pop_front() else { break };
-        bytes_under_way -= bytes;
+        let Some((path, depth, has_sequence, bytes, (data, acl))) = in_flight.pop_front() else { break };
+        bytes_in_flight -= bytes;
         progress.at((counts.znodes + counts.ephemerals) as u64);
         let ((data, stat), acl) = match (data.wait(), acl.wait()) {
             // The znode was deleted after it was listed.

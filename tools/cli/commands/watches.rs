@@ -17,7 +17,7 @@ pub const COMMANDS: &[Command] = &[
             1,
             add_watch,
         )
-        .explained("Prints every change of a znode and of all below it, while the shell runs.", "addWatch /app")
+        .with_help("Prints every change of a znode and of all below it, while the shell runs.", "addWatch /app")
     },
     Command::new(
         "removewatches",
@@ -33,11 +33,11 @@ pub const COMMANDS: &[Command] = &[
         1,
         remove_watches,
     )
-    .explained("Ends this session's watches of a znode.", "removewatches /app"),
+    .with_help("Ends this session's watches of a znode.", "removewatches /app"),
 ];
 
-fn add_watch(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let is_recursive = match given.value("m").map(str::to_uppercase).as_deref() {
+fn add_watch(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let is_recursive = match args.value("m").map(str::to_uppercase).as_deref() {
         None | Some("PERSISTENT_RECURSIVE") => true,
         Some("PERSISTENT") => false,
         Some(_) => {
@@ -45,23 +45,23 @@ fn add_watch(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failur
             return Err(Failure::malformed(command.usage(context.out.is_apaches())));
         }
     };
-    let path = &given.arguments[1];
+    let path = &args.arguments[1];
     context.client.add_watch(path, is_recursive)?;
     context.out.put("path", path.as_str());
     context.out.put("mode", if is_recursive { "PERSISTENT_RECURSIVE" } else { "PERSISTENT" });
     Ok(())
 }
 
-fn remove_watches(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
+fn remove_watches(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
     let kinds = [
         ("c", WatcherType::Children),
         ("d", WatcherType::Data),
         ("p", WatcherType::Persistent),
         ("r", WatcherType::PersistentRecursive),
     ];
-    let which = kinds.iter().find(|(flag, _)| given.has(flag)).map_or(WatcherType::Any, |(_, which)| *which);
-    let path = &given.arguments[1];
-    context.client.remove_watches(path, which, given.has("l"))?;
+    let which = kinds.iter().find(|(flag, _)| args.has(flag)).map_or(WatcherType::Any, |(_, which)| *which);
+    let path = &args.arguments[1];
+    context.client.remove_watches(path, which, args.has("l"))?;
     context.out.put("path", path.as_str());
     Ok(())
 }

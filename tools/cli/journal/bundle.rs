@@ -1,4 +1,4 @@
-//! `bundle`: one archive for a bug report. It contains only answers that have neither secrets nor the data of znodes:
+//! `bundle`: one archive for a bug report. It contains only responses that have neither secrets nor the data of znodes:
 //! ringkeeper's commands `diagnostics` and `events`, and three four-letter words, which Apache's servers answer too.
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ use rustls::ClientConfig;
 use serde_json::Value;
 
 use super::events;
-use crate::admin::{AdminOptions, Answer, Answers, GlobalOptions, Members, parse};
+use crate::admin::{AdminOptions, GlobalOptions, Members, Response, Responses, parse};
 use crate::client::address::Server;
 use crate::client::{self, Address};
 use crate::failure::Failure;
@@ -38,7 +38,7 @@ const WORD_TIMEOUT: Duration = Duration::from_secs(3);
 /// and the last log lines. It contains addresses, user names and paths, but no secrets and no data of znodes.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
-struct Options {
+struct BundleOptions {
     /// The archive, which must not exist [default: ringkeeper-bundle-TIME.tar.gz]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -46,53 +46,50 @@ struct Options {
 }
 
 /// A file of the archive: its name and its text.
-type Entry = (String, String);
+type ArchiveEntry = (String, String);
 
 pub fn definition() -> clap::Command {
-    Options::command()
+    BundleOptions::command()
 }
 
 /// Executes the command. `words` begins with `bundle`.
 pub fn bundle(
     out: &mut Output,
-    place: &GlobalOptions,
+    global: &GlobalOptions,
     tls: Option<&Arc<ClientConfig>>,
     words: &[String],
 ) -> Result<(), Failure> {
-    let options: Options = parse(words)?;
+    let options: BundleOptions = parse(words)?;
     let now = jiff::Timestamp::now().as_millisecond();
     let name = format!("ringkeeper-bundle-{}", times::local(now, "%Y%m%d-%H%M%S"));
     let file = options.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
     if file.exists() {
         return Err(Failure::malformed(format!("{} exists, and is not replaced. Name another file", file.display())));
     }
-    let mut members = Members::find(&options.servers, place, tls)?;
-    let diagnostics = members.ask("diagnostics");
+    let mut members = Members::find(&options.servers, global, tls)?;
+    let diagnostics = members.query("diagnostics");
     let mut missing = diagnostics.all_missing();
     if members.known.is_empty() {
         missing.push("journals, logs and configurations: admin.enableServer is false".to_owned());
     }
-    let mut entries: Vec<Entry> = diagnostics.answers.iter().enumerate().flat_map(of_member).collect();
-    members.known = diagnostics.answers.iter().map(|answer| answer.from.clone()).collect();
+    let mut entries: Vec<ArchiveEntry> = diagnostics.responses.iter().enumerate().flat_map(of_member).collect();
+    members.known = diagnostics.responses.iter().map(|response| response.from.clone()).collect();
     let mut gaps = Vec::new();
     entries.extend(journal(&members, &mut missing, &mut gaps));
     // With --admin, -server is often only its default.
-    let named = if options.servers.admin.is_empty() { place.server.as_str() } else { "" };
+    let named = if options.servers.admin.is_empty() { global.server.as_str() } else { "" };
     entries.extend(word_entries(&client_ports(named, &diagnostics), tls, &mut missing));
     if entries.is_empty() {
         return Err(Failure::malformed(format!("No server answers.\n{}", missing.join("\n"))));
     }
-    let notes: Vec<String> = missing
-        .iter()
-        .map(|why| format!("Missing: {}", one_line(why)))
-        .chain(gaps.iter().map(events::gap_line))
-        .collect();
+    let mut notes: Vec<String> = missing.iter().map(|why| format!("Missing: {}", one_line(why))).collect();
+    notes.extend(gaps.iter().map(events::gap_line));
     entries.insert(0, summary(now, &notes));
     write(&file, &name, now, &entries).map_err(|error| Failure::malformed(format!("{}: {error}", file.display())))?;
     for note in &notes {
         out.note(note);
     }
-    if let Ok(Some(chroot)) = place.chroot() {
+    if let Ok(Some(chroot)) = global.chroot() {
         out.note(format_args!(
             "The bundle describes whole servers, so it also names paths outside the chroot {chroot}."
         ));
@@ -100,7 +97,7 @@ pub fn bundle(
     out.line(format_args!(
         "Wrote {}, with the journals of {}.{} It names addresses, users and paths: read it before you share it.",
         file.display(),
-        counted(diagnostics.answers.len(), "server"),
+        counted(diagnostics.responses.len(), "server"),
         if missing.is_empty() { "" } else { " It is incomplete." },
     ));
     out.put("file", file.display().to_string());
@@ -108,20 +105,20 @@ pub fn bundle(
     out.put("is_complete", notes.is_empty());
     out.put("missing", missing);
     out.put("gaps", gaps.iter().map(Gap::json).collect::<Vec<_>>());
-    if diagnostics.answers.is_empty() {
+    if diagnostics.responses.is_empty() {
         let why = "The bundle has no journal, log or configuration, because no AdminServer has sent them.";
         return Err(Failure::malformed(why).with("Run this on the machine of a server, or add --admin URL".to_owned()));
     }
     Ok(())
 }
 
-fn summary(now: i64, notes: &[String]) -> Entry {
+fn summary(now: i64, notes: &[String]) -> ArchiveEntry {
     let lines: String = notes.iter().map(|note| format!("{note}\n")).collect();
     let text = format!("Made at {} by ringkeeper-cli {}\n{lines}", times::rfc3339(now), crate::version::line());
     ("summary.txt".to_owned(), text)
 }
 
-fn of_member((at, Answer { body, .. }): (usize, &Answer)) -> Vec<Entry> {
+fn of_member((at, Response { body, .. }): (usize, &Response)) -> Vec<ArchiveEntry> {
     let dir = body["server"].as_i64().map_or_else(|| format!("standalone-{}", at + 1), |id| format!("server-{id}"));
     let text = |key: &str| body[key].as_str().unwrap_or_default().to_owned();
     let lines = body["log"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -135,20 +132,21 @@ fn of_member((at, Answer { body, .. }): (usize, &Answer)) -> Vec<Entry> {
     files.into_iter().map(|(name, text)| (format!("{dir}/{name}"), text)).collect()
 }
 
-/// The merged timeline. Incidents are fetched by themselves too, because routine events may fill an answer.
-fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) -> Vec<Entry> {
+/// The merged timeline. Incidents are fetched by themselves too, because routine events may fill a response.
+fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) -> Vec<ArchiveEntry> {
     let mut all = Vec::new();
     for incidents in [true, false] {
         let command = events::command(&Filter { incidents, limit: events::LIMIT_MAX.into(), ..Filter::default() });
-        let mut answers = Vec::new();
-        for (url, answer) in members.known.iter().zip(in_parallel(&members.known, |url| members.ask_one(url, &command)))
+        let mut responses = Vec::new();
+        for (url, response) in
+            members.known.iter().zip(in_parallel(&members.known, |url| members.query_one(url, &command)))
         {
-            match answer {
-                Ok(answer) => answers.push(answer),
+            match response {
+                Ok(response) => responses.push(response),
                 Err(why) => missing.push(format!("the events of {url}: {why}")),
             }
         }
-        let found = events::found_in(&answers);
+        let found = events::found_in(&responses);
         all.extend(found.events);
         // A bundle has only the newest events anyway.
         if !incidents {
@@ -168,8 +166,9 @@ fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) ->
 }
 
 /// The servers of the connection string, and the members without diagnostics whose client port is known.
-fn client_ports(named: &str, diagnostics: &Answers) -> Vec<Server> {
-    let members = diagnostics.answers.iter().filter_map(|answer| answer.body["status"]["members"].as_array()).flatten();
+fn client_ports(named: &str, diagnostics: &Responses) -> Vec<Server> {
+    let members =
+        diagnostics.responses.iter().filter_map(|response| response.body["status"]["members"].as_array()).flatten();
     let others = members.filter(|member| !diagnostics.has(&member["id"])).filter_map(status::client_port_of);
     let named = Address::parse(named).into_iter().flat_map(|address| address.servers);
     let mut seen = BTreeSet::new();
@@ -177,7 +176,7 @@ fn client_ports(named: &str, diagnostics: &Answers) -> Vec<Server> {
 }
 
 /// The replies of these servers to [`WORDS`].
-fn word_entries(servers: &[Server], tls: Option<&Arc<ClientConfig>>, missing: &mut Vec<String>) -> Vec<Entry> {
+fn word_entries(servers: &[Server], tls: Option<&Arc<ClientConfig>>, missing: &mut Vec<String>) -> Vec<ArchiveEntry> {
     let mut entries = Vec::new();
     for (server, replies) in servers.iter().zip(in_parallel(servers, |server| of_words(server, tls))) {
         match replies {
@@ -188,16 +187,16 @@ fn word_entries(servers: &[Server], tls: Option<&Arc<ClientConfig>>, missing: &m
     entries
 }
 
-fn of_words(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Vec<Entry>> {
+fn of_words(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Vec<ArchiveEntry>> {
     let dir = server.to_string().replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
-    let ask = |word: &&str| {
-        let answer = client::ask(server, tls, word, WORD_TIMEOUT)?;
-        Ok((format!("words-{dir}/{word}.txt"), String::from_utf8_lossy(&answer).into_owned()))
+    let query = |word: &&str| {
+        let response = client::send_word(server, tls, word, WORD_TIMEOUT)?;
+        Ok((format!("words-{dir}/{word}.txt"), String::from_utf8_lossy(&response).into_owned()))
     };
-    WORDS.iter().map(ask).collect()
+    WORDS.iter().map(query).collect()
 }
 
-fn write(path: &Path, top: &str, now: i64, entries: &[Entry]) -> io::Result<()> {
+fn write(path: &Path, top: &str, now: i64, entries: &[ArchiveEntry]) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let fill = || {
         let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));

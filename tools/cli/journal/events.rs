@@ -12,7 +12,7 @@ use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::Value;
 
-use crate::admin::{AdminOptions, Answer, GlobalOptions, Members, parse};
+use crate::admin::{AdminOptions, GlobalOptions, Members, Response, parse};
 use crate::client::path::{above_chroot, inside, subtree_to_client, to_server};
 use crate::failure::Failure;
 use crate::output::{Color, Output, paint};
@@ -29,7 +29,7 @@ const CLOCK_SKEW_MS_MAX: i64 = 2000;
 /// missing.
 #[derive(Parser, Clone, Debug)]
 #[command(name = NAME, disable_help_flag = true)]
-struct Options {
+struct EventsOptions {
     /// Only from this time on
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     since: Option<String>,
@@ -71,21 +71,21 @@ struct Collected {
 }
 
 pub fn definition() -> clap::Command {
-    Options::command()
+    EventsOptions::command()
 }
 
 /// Executes the command. `words` begins with `events`.
 pub fn events(
     out: &mut Output,
-    place: &GlobalOptions,
+    global: &GlobalOptions,
     tls: Option<&Arc<ClientConfig>>,
     words: &[String],
 ) -> Result<(), Failure> {
-    let options: Options = parse(words)?;
-    let chroot = place.chroot()?;
+    let options: EventsOptions = parse(words)?;
+    let chroot = global.chroot()?;
     let filter = options.filter(chroot.as_deref()).map_err(Failure::invalid)?;
     let Collected { mut found, missing, out_of_reach, may_be_hidden } = if options.dir.is_empty() {
-        collect_from_members(&Members::find(&options.servers, place, tls)?, &filter)?
+        collect_from_members(&Members::find(&options.servers, global, tls)?, &filter)?
     } else {
         Collected { found: read(&options.dir, &filter)?, ..Collected::default() }
     };
@@ -104,13 +104,7 @@ pub fn events(
         out.check()?;
     }
     if events.is_empty() {
-        let hint = if may_be_hidden { " If an ACL hides this path, add --login-file FILE." } else { "" };
-        let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::zoned(ms))).unwrap_or_default();
-        out.note(format_args!(
-            "No event matches{}{}.{hint}",
-            bound("from", filter.since),
-            bound("until", filter.until)
-        ));
+        out.note(no_match_note(&filter, may_be_hidden));
     }
     if is_cut {
         out.note(format_args!(
@@ -138,14 +132,20 @@ pub fn events(
     }
 }
 
+fn no_match_note(filter: &Filter, may_be_hidden: bool) -> String {
+    let hint = if may_be_hidden { " If an ACL hides this path, add --login-file FILE." } else { "" };
+    let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::zoned(ms))).unwrap_or_default();
+    format!("No event matches{}{}.{hint}", bound("from", filter.since), bound("until", filter.until))
+}
+
 fn collect_from_members(members: &Members, filter: &Filter) -> Result<Collected, Failure> {
-    let all = members.ask(&command(filter));
-    if all.answers.is_empty() {
+    let all = members.query(&command(filter));
+    if all.responses.is_empty() {
         return Err(members.failure(&all.missing, "`events --dir` reads a data directory"));
     }
-    let mut found = found_in(&all.answers);
-    found.events.extend(all.answers.iter().flat_map(|answer| by_own_clock(members, answer, filter)));
-    if all.answers.iter().any(|answer| answer.body["is_user_unknown"] == true) {
+    let mut found = found_in(&all.responses);
+    found.events.extend(all.responses.iter().flat_map(|response| by_own_clock(members, response, filter)));
+    if all.responses.iter().any(|response| response.body["is_user_unknown"] == true) {
         found.warnings.push("The login has no effect: no ACL has its user.".to_owned());
     }
     let may_be_hidden = filter.path.is_some() && members.connector.login.is_none();
@@ -194,9 +194,9 @@ pub(super) fn command(filter: &Filter) -> String {
     format!("events?{query}")
 }
 
-pub(super) fn found_in(answers: &[Answer]) -> Found {
+pub(super) fn found_in(responses: &[Response]) -> Found {
     let mut found = Found::default();
-    for Answer { from, body, clock_ahead_ms } in answers {
+    for Response { from, body, clock_ahead_ms } in responses {
         let list = |key: &str| body[key].as_array().into_iter().flatten();
         found.events.extend(list("events").filter_map(|event| serde_json::from_value(event.clone()).ok()));
         found.warnings.extend(list("warnings").filter_map(Value::as_str).map(|warning| format!("{from}: {warning}")));
@@ -215,15 +215,15 @@ pub(super) fn found_in(answers: &[Answer]) -> Found {
 }
 
 /// If the server's clock is skewed, its own events in the range of time as that clock counts it.
-fn by_own_clock(members: &Members, answer: &Answer, filter: &Filter) -> Vec<Event> {
-    if answer.clock_ahead_ms.abs() <= CLOCK_SKEW_MS_MAX || filter.since.or(filter.until).is_none() {
+fn by_own_clock(members: &Members, response: &Response, filter: &Filter) -> Vec<Event> {
+    if response.clock_ahead_ms.abs() <= CLOCK_SKEW_MS_MAX || filter.since.or(filter.until).is_none() {
         return Vec::new();
     }
-    let shift = |ms: Option<i64>| ms.map(|ms| ms.saturating_add(answer.clock_ahead_ms));
+    let shift = |ms: Option<i64>| ms.map(|ms| ms.saturating_add(response.clock_ahead_ms));
     let shifted = Filter { since: shift(filter.since), until: shift(filter.until), ..filter.clone() };
     // The skew is reported in any case.
-    let mut events = found_in(&Vec::from_iter(members.ask_one(&answer.from, &command(&shifted)))).events;
-    events.retain(|event| event.server == answer.body["server"].as_i64());
+    let mut events = found_in(&Vec::from_iter(members.query_one(&response.from, &command(&shifted)))).events;
+    events.retain(|event| event.server == response.body["server"].as_i64());
     events
 }
 
@@ -274,13 +274,13 @@ fn journal_dir(dir: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-impl Options {
+impl EventsOptions {
     /// The filter for the journals, which know no chroot.
     fn filter(&self, chroot: Option<&str>) -> Result<Filter, String> {
         let (since, until) = time::parse_range(self.since.as_deref(), self.until.as_deref(), &Zoned::now())?;
         let since = since.map(|since| since.ms);
         let until = until.map(|until| until.last_ms());
-        let Options { session, path, member, incidents, limit, .. } = self.clone();
+        let EventsOptions { session, path, member, incidents, limit, .. } = self.clone();
         let path = path.map(|path| to_server(chroot, &path));
         // The newest events may all be outside the chroot.
         let limit = if chroot.is_some() && path.is_none() { LIMIT_MAX } else { limit };
@@ -311,7 +311,7 @@ mod tests {
 
     #[test]
     fn until_includes_its_minute() {
-        let filter = Options::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter(None).unwrap();
+        let filter = EventsOptions::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter(None).unwrap();
         assert_eq!(filter.until.unwrap() - filter.since.unwrap(), 59_999);
     }
 

@@ -15,8 +15,8 @@ use serde_json::Value;
 
 /// Time limit for each step of a request. The API server answers these small requests at once.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The length of the longest answer: a list of all pods of an ensemble.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+/// The length of the longest response: a list of all pods of an ensemble.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Kubernetes mounts these files in each pod whose service account may use the API.
 const IDENTITY: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -45,7 +45,7 @@ impl Api {
         let port = variable("KUBERNETES_SERVICE_PORT")?;
         Ok(Api {
             address: if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") },
-            client: Client { connect_timeout: TIMEOUT, idle_timeout: TIMEOUT, body_bytes_max: ANSWER_BYTES_MAX, tls },
+            client: Client { connect_timeout: TIMEOUT, idle_timeout: TIMEOUT, body_bytes_max: RESPONSE_BYTES_MAX, tls },
             namespace: identity("namespace")?,
         })
     }
@@ -94,14 +94,15 @@ impl Api {
         self.request("MERGE", &format!("{pod}/ephemeralcontainers"), &fields).map(drop)
     }
 
-    /// The answer, or `None` for the status 404. The method `MERGE` is a `PATCH` that adds to lists, and replaces none.
+    /// The response, or `None` for the status 404. The method `MERGE` is a `PATCH` that adds to lists, and replaces
+    /// none.
     fn request(&self, method: &str, path: &str, body: &Value) -> Result<Option<Value>, Box<dyn Error>> {
         let failed = |what: &dyn std::fmt::Display| format!("{method} {path}: {what}");
-        let (status, answer) = self.exchange(method, path, body).map_err(|error| failed(&error))?;
+        let (status, response) = self.exchange(method, path, body).map_err(|error| failed(&error))?;
         match status {
-            200..=299 => Ok(Some(answer)),
+            200..=299 => Ok(Some(response)),
             404 => Ok(None),
-            _ => Err(failed(&format_args!("status {status}, {}", answer["message"])).into()),
+            _ => Err(failed(&format_args!("status {status}, {}", response["message"])).into()),
         }
     }
 

@@ -19,13 +19,13 @@ const NAME: &str = "ringkeeper-pods";
 /// Asks Kubernetes about the pods of an ensemble, and replaces them. The Helm chart runs these commands.
 #[derive(Parser)]
 #[command(name = NAME, version)]
-struct Options {
+struct PodsOptions {
     #[command(subcommand)]
-    command: Command,
+    command: PodsCommand,
 }
 
 #[derive(Subcommand)]
-enum Command {
+enum PodsCommand {
     /// Exit code 0 if the StatefulSet has no more place for this pod, so that its server should leave the ensemble.
     /// 1 if the pod will come back, and 2 if Kubernetes does not say.
     Leaves {
@@ -66,7 +66,7 @@ pub fn is_this_process() -> bool {
 }
 
 pub fn main() -> ExitCode {
-    match run(&Options::parse().command) {
+    match run(&PodsOptions::parse().command) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("{NAME}: {error}");
@@ -75,15 +75,15 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(command: &Command) -> Result<ExitCode, Box<dyn Error>> {
+fn run(command: &PodsCommand) -> Result<ExitCode, Box<dyn Error>> {
     let api = Api::in_pod()?;
     match command {
-        Command::Leaves { set, pod } => {
+        PodsCommand::Leaves { set, pod } => {
             let leaves = leaves(&api.get(&api.set(set))?, pod)?;
             Ok(ExitCode::from(u8::from(!leaves)))
         }
-        Command::Founds { map, volume } => Ok(ExitCode::from(u8::from(!founds(&api, map, volume)?))),
-        Command::Replace { set, port, keeper } => {
+        PodsCommand::Founds { map, volume } => Ok(ExitCode::from(u8::from(!founds(&api, map, volume)?))),
+        PodsCommand::Replace { set, port, keeper } => {
             replace::run(&api, set, *port, keeper.as_ref())?;
             Ok(ExitCode::SUCCESS)
         }
@@ -118,12 +118,14 @@ mod tests {
     use clap::Parser as _;
     use serde_json::json;
 
-    use super::{Command, Options, leaves};
+    use super::{PodsCommand, PodsOptions, leaves};
 
     #[test]
     fn a_container_is_an_object() {
         let words = ["ringkeeper-pods", "replace", "zookeeper", "--keeper", r#"{"name": "a"}"#];
-        let Command::Replace { keeper: Some(keeper), .. } = Options::parse_from(words).command else { panic!() };
+        let PodsCommand::Replace { keeper: Some(keeper), .. } = PodsOptions::parse_from(words).command else {
+            panic!()
+        };
         assert_eq!(keeper, json!({"name": "a"}));
     }
 

@@ -18,7 +18,7 @@ use super::api::Api;
 /// How often the state of the pods is read.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long a server may take to answer `srvr`.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the container that keeps a pod's address may take to start. Its image may be missing on the node, and the
 /// new pod needs it too.
@@ -56,7 +56,7 @@ pub fn run(api: &Api, set: &str, port: u16, keeper: Option<&Value>) -> Result<()
     let path = api.set(set);
     let began = Instant::now();
     set_strategy(api, &path, &json!({"type": "OnDelete", "rollingUpdate": null}))?;
-    let mut said = String::new();
+    let mut printed = String::new();
     loop {
         let object = api.get(&path)?;
         let replicas = object["spec"]["replicas"].as_u64().unwrap_or(1);
@@ -71,9 +71,9 @@ pub fn run(api: &Api, set: &str, port: u16, keeper: Option<&Value>) -> Result<()
                     (0..replicas).filter(|number| !pods.iter().any(|pod| pod.number == *number && pod.is_ready));
                 let names: Vec<String> = waits.map(|number| format!("{set}-{number}")).collect();
                 let line = format!("waiting until {} is ready", names.join(", "));
-                if line != said {
+                if line != printed {
                     println!("{line}");
-                    said = line;
+                    printed = line;
                 }
             }
             Step::Replace(pod) => {
@@ -164,16 +164,16 @@ fn pods(api: &Api, set: &str, replicas: u64, newest: &Value, port: u16) -> Resul
     Ok(pods)
 }
 
-/// Asks a server for its mode. One that does not answer does not lead.
+/// Queries a server's mode. One that does not answer does not lead.
 fn leads(address: IpAddr, port: u16) -> bool {
-    let ask = || {
-        let mut socket = TcpStream::connect_timeout(&SocketAddr::new(address, port), ANSWER_TIMEOUT)?;
-        socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
+    let query = || {
+        let mut socket = TcpStream::connect_timeout(&SocketAddr::new(address, port), RESPONSE_TIMEOUT)?;
+        socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         socket.write_all(b"srvr")?;
-        let mut answer = String::new();
-        socket.read_to_string(&mut answer).map(|_| answer)
+        let mut response = String::new();
+        socket.read_to_string(&mut response).map(|_| response)
     };
-    ask().is_ok_and(|answer| answer.contains("Mode: leader"))
+    query().is_ok_and(|response| response.contains("Mode: leader"))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::survey::field;
-use super::{Tls, ask, client_port_of, is_led, likely_client_port_of, list, problem, view_of};
+use super::{Tls, client_port_of, is_led, likely_client_port_of, list, problem, send_word, view_of};
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
@@ -23,7 +23,7 @@ pub fn add_to(problems: &mut Vec<Value>, members: &[Value], is_weighted: bool, n
     }
     let has_own_quorum = |view: &Value| is_led(view) && (is_single(view) || view["weighted"] == true && !is_weighted);
     let found = in_parallel(&suspects, |(server, id)| {
-        let is_alone = match field(&ask(server, tls, "srvr").ok()?, "Mode:")? {
+        let is_alone = match field(&send_word(server, tls, "srvr").ok()?, "Mode:")? {
             "standalone" => true,
             "leader" if members.len() > 1 => view_of(server, tls).is_some_and(|view| has_own_quorum(&view)),
             _ => false,
@@ -41,7 +41,7 @@ pub fn add_to(problems: &mut Vec<Value>, members: &[Value], is_weighted: bool, n
     problems.splice(..0, found);
 }
 
-/// Whether an answer to `memb` is that of an ensemble with one member.
+/// Whether a reply to `memb` is that of an ensemble with one member.
 pub fn is_single(view: &Value) -> bool {
     list(&view["members"]).len() == 1
 }

@@ -1,5 +1,5 @@
 //! Finds out what `memb` does not tell, with the words `srvr`, `mntr` and `conf`: the state of Apache's servers, and of
-//! servers whose allowlist lacks `memb`. Members have the same JSON form as in the answer to `memb`.
+//! servers whose allowlist lacks `memb`. Members have the same JSON form as in the reply to `memb`.
 
 use ringkeeper_common::quorum;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -7,7 +7,7 @@ use ringkeeper_tools::address::CONNECTION_LIMIT;
 use ringkeeper_tools::counted::counted;
 use serde_json::{Value, json};
 
-use super::{Tls, ask, client_port_of, host_of, likely_client_port_of, problem, unknown, view_of};
+use super::{Tls, client_port_of, host_of, likely_client_port_of, problem, send_word, unknown, view_of};
 use crate::client::address::Server;
 use crate::parallel::in_parallel;
 
@@ -19,7 +19,7 @@ const LISTED_KINDS: [&str; 4] = ["quorum", "not_connected", "lag", "redundancy"]
 const TIMED_OUT: &str = "timed out";
 const CLOSED: &str = "connection closed";
 
-/// The members of an ensemble, and the answers of those that could be asked.
+/// The members of an ensemble, and the replies of those that could be asked.
 #[derive(Default)]
 pub struct Survey {
     pub members: Vec<Value>,
@@ -35,9 +35,9 @@ struct Report {
     is_named: bool,
     /// Its id, if that is known.
     id: Option<i64>,
-    /// Why `srvr` got no answer.
+    /// Why `srvr` got no reply.
     error: Option<String>,
-    /// Whether `srvr` got an answer, and `mntr` timed out.
+    /// Whether `srvr` got a reply, and `mntr` timed out.
     is_slow: bool,
     srvr: String,
     mntr: String,
@@ -47,14 +47,14 @@ struct Report {
 }
 
 impl Survey {
-    /// Asks the named servers, and then the other members. `ensemble` is an answer to `memb`.
+    /// Asks the named servers, and then the other members. `ensemble` is a reply to `memb`.
     pub fn take(named: &[Server], ensemble: Option<&Value>, tls: Tls<'_>) -> Survey {
-        let mut survey = Survey::new(in_parallel(named, |server| Report::ask(server, tls)), ensemble);
+        let mut survey = Survey::new(in_parallel(named, |server| Report::query(server, tls)), ensemble);
         let is_wanted = |member: &&Value| member["release"].is_null() && survey.report_of(member).is_none();
         let wanted = survey.members.iter().filter(is_wanted);
         let others = wanted.filter_map(|member| Some((member, likely_client_port_of(member, named)?)));
         let found = in_parallel(&others.collect::<Vec<_>>(), |(member, server)| {
-            let report = Report::ask(server, tls);
+            let report = Report::query(server, tls);
             let id = member["id"].as_i64();
             let is_it = report.id == id || report.id.is_none() && (client_port_of(member).is_some() || report.hangs());
             is_it.then_some(Report { is_named: false, id, ..report })
@@ -189,9 +189,9 @@ impl Survey {
 
     /// The remark that ringkeeper's servers may have problems which their allowlists hide.
     pub fn hidden_problems(&self) -> Option<Value> {
-        let is_told = |report: &Report| report.own("problems").is_some() && !report.is_standalone();
+        let is_assessed = |report: &Report| report.own("problems").is_some() && !report.is_standalone();
         let hides = |report: &&Report| {
-            let is_covered = !report.is_standalone() && self.reports.iter().any(is_told);
+            let is_covered = !report.is_standalone() && self.reports.iter().any(is_assessed);
             report.kind() == Some("ringkeeper") && report.mntr.contains("not in the whitelist") && !is_covered
         };
         let server = &self.reports.iter().find(hides)?.server;
@@ -207,7 +207,7 @@ impl Survey {
         members.cloned().chain(self.strangers())
     }
 
-    /// The rows for the members of an answer to `memb`. Apache's servers that do not tell their ids stand for the
+    /// The rows for the members of a reply to `memb`. Apache's servers that do not tell their ids stand for the
     /// members that have sent no status, if they are as many.
     pub fn listed_with_apache(&self) -> Vec<Value> {
         let strangers: Vec<Value> = self.strangers().filter(|it| it["kind"] == "Apache").collect();
@@ -315,11 +315,11 @@ impl Survey {
 }
 
 impl Report {
-    fn ask(server: &Server, tls: Tls<'_>) -> Report {
-        let srvr = ask(server, tls, "srvr");
-        let [mntr, conf] = ["mntr", "conf"].map(|word| srvr.is_ok().then(|| ask(server, tls, word)));
+    fn query(server: &Server, tls: Tls<'_>) -> Report {
+        let srvr = send_word(server, tls, "srvr");
+        let [mntr, conf] = ["mntr", "conf"].map(|word| srvr.is_ok().then(|| send_word(server, tls, word)));
         let is_slow = matches!(&mntr, Some(Err(error)) if error.kind() == std::io::ErrorKind::WouldBlock);
-        let [mntr, conf] = [mntr, conf].map(|answer| answer?.ok());
+        let [mntr, conf] = [mntr, conf].map(|reply| reply?.ok());
         let error = srvr.as_ref().err().map(|error| match error.kind() {
             std::io::ErrorKind::WouldBlock => TIMED_OUT.to_owned(),
             std::io::ErrorKind::UnexpectedEof => CLOSED.to_owned(),
@@ -435,8 +435,8 @@ fn identify(reports: &mut [Report], members: &[Value], fits: impl Fn(&Value, &Re
 }
 
 /// The rest of the line that begins with `name`.
-pub fn field<'a>(answer: &'a str, name: &str) -> Option<&'a str> {
-    answer.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
+pub fn field<'a>(reply: &'a str, name: &str) -> Option<&'a str> {
+    reply.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
 pub fn metric(mntr: &str, name: &str) -> Option<i64> {

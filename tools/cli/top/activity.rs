@@ -19,10 +19,10 @@ pub struct Activity {
     pub paths: BTreeMap<String, Rates>,
     pub sessions: BTreeMap<String, Session>,
     pub addresses: BTreeMap<String, Rates>,
-    /// The smallest part of the requests that one of the servers has counted. If it is less than 1, all figures are
+    /// The smallest part of the requests that one of the servers has counted. If it is less than 1, all metrics are
     /// estimates.
     pub counted: f64,
-    /// Limits of rate, by subtree or client.
+    /// Rate limits, by subtree or client.
     pub limits: BTreeMap<String, Limit>,
     /// Failed writes, by path and error code.
     pub failures: BTreeMap<(String, i32), FailedWrites>,
@@ -40,7 +40,7 @@ pub struct FailedWrites {
     pub session: String,
 }
 
-/// A limit of rate.
+/// A rate limit.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub struct Limit {
     pub writes_per_second: u64,
@@ -48,7 +48,7 @@ pub struct Limit {
     pub reached: bool,
 }
 
-/// Figures per second.
+/// Metrics per second.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub struct Rates {
     pub writes: f64,
@@ -61,7 +61,7 @@ pub struct Rates {
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Session {
     pub rates: Rates,
-    /// The address of the client. Empty if it is connected to a server that was not asked.
+    /// The address of the client. Empty if it is connected to a server that was not queried.
     pub address: String,
     /// The path that the session uses most.
     pub path: String,
@@ -79,14 +79,14 @@ impl Rates {
     }
 
     /// Each server knows all writes of the ensemble, and the reads of its own clients.
-    fn take_in(&mut self, other: &Rates) {
+    fn merge(&mut self, other: &Rates) {
         self.writes = self.writes.max(other.writes);
         self.written_bytes = self.written_bytes.max(other.written_bytes);
         self.reads += other.reads;
         self.read_bytes += other.read_bytes;
     }
 
-    /// The figure that `column` sorts by.
+    /// The metric that `column` sorts by.
     pub fn at(&self, column: Column) -> f64 {
         match column {
             Column::Writes => self.writes,
@@ -122,9 +122,9 @@ pub fn sorted<T>(rows: &BTreeMap<String, T>, column: Column, rates: impl Fn(&T) 
 }
 
 impl Activity {
-    /// From the answer of a server.
-    pub fn read(answer: &Value) -> Activity {
-        let rows = |list: &str| answer[list].as_array().into_iter().flatten();
+    /// From the response of a server.
+    pub fn read(response: &Value) -> Activity {
+        let rows = |list: &str| response[list].as_array().into_iter().flatten();
         let text = |row: &Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
         let session = |row: &Value| {
             let session = Session { rates: Rates::read(row), address: text(row, "address"), path: text(row, "path") };
@@ -136,12 +136,12 @@ impl Activity {
             ((text(row, "path"), code), FailedWrites { per_second, session: text(row, "session") })
         };
         Activity {
-            seconds: answer["seconds"].as_u64().unwrap_or(0),
-            all: Rates::read(answer),
+            seconds: response["seconds"].as_u64().unwrap_or(0),
+            all: Rates::read(response),
             paths: rows("paths").map(|row| (text(row, "path"), Rates::read(row))).collect(),
             sessions: rows("sessions").map(session).collect(),
             addresses: rows("addresses").map(|row| (text(row, "address"), Rates::read(row))).collect(),
-            counted: answer["counted"].as_f64().unwrap_or(1.0),
+            counted: response["counted"].as_f64().unwrap_or(1.0),
             limits: rows("limits").map(|row| (text(row, "of"), Limit::read(row))).collect(),
             failures: rows("failures").map(failure).collect(),
             missing: Vec::new(),
@@ -174,16 +174,16 @@ impl Activity {
         sorted
     }
 
-    /// Adds the answer of another server of the ensemble.
-    pub fn take_in(&mut self, other: Activity) {
-        self.all.take_in(&other.all);
+    /// Adds the response of another server of the ensemble.
+    pub fn merge(&mut self, other: Activity) {
+        self.all.merge(&other.all);
         self.counted = self.counted.min(other.counted);
         for (path, rates) in &other.paths {
-            self.paths.entry(path.clone()).or_default().take_in(rates);
+            self.paths.entry(path.clone()).or_default().merge(rates);
         }
         for (name, theirs) in other.sessions {
             let mine = self.sessions.entry(name).or_default();
-            mine.rates.take_in(&theirs.rates);
+            mine.rates.merge(&theirs.rates);
             if mine.address.is_empty() {
                 mine.address = theirs.address;
                 mine.path = theirs.path;
@@ -205,7 +205,7 @@ impl Activity {
             // A client is connected to one server.
             let mine = self.addresses.entry(address).or_default();
             let Rates { writes, written_bytes, .. } = *mine;
-            mine.take_in(&rates);
+            mine.merge(&rates);
             mine.writes = writes + rates.writes;
             mine.written_bytes = written_bytes + rates.written_bytes;
         }
@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn two_servers_know_all_writes_and_their_own_reads() {
-        let answer = |reads: f64, address: &str| {
+        let response = |reads: f64, address: &str| {
             json!({
                 "seconds": 2, "writes_per_second": 5.0, "reads_per_second": reads, "counted": 1.0,
                 "paths": [{"path": "/a", "writes_per_second": 5.0, "reads_per_second": reads}],
@@ -277,8 +277,8 @@ mod tests {
                 "failures": [{"path": "/a/b", "code": -110, "writes_per_second": reads, "session": "0x1"}],
             })
         };
-        let mut both = Activity::read(&answer(1.0, ""));
-        both.take_in(Activity::read(&answer(2.0, "10.0.0.9")));
+        let mut both = Activity::read(&response(1.0, ""));
+        both.merge(Activity::read(&response(2.0, "10.0.0.9")));
         assert_eq!((both.all.writes, both.all.reads), (5.0, 3.0));
         assert_eq!((both.paths["/a"].writes, both.paths["/a"].reads), (5.0, 3.0));
         assert_eq!(both.sessions["0x1"].address, "10.0.0.9");

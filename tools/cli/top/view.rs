@@ -8,7 +8,7 @@ use crate::client::error::code_text;
 
 /// Rows of each table, if the height of the terminal does not limit them.
 const ROWS_DEFAULT: usize = 20;
-/// Limits of rate that are named while writes wait for them.
+/// Rate limits that are named while writes wait for them.
 const LIMITS_MAX: usize = 3;
 /// Characters of a path or an address.
 const NAME_WIDTH: usize = 48;

@@ -9,7 +9,7 @@ use ringkeeper_core::types::{Instant, SessionId, WallMs};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::{JSON, finished, object, server_stats_json};
+use super::{JSON, command_response, object, server_stats_json};
 use crate::admin::Routes;
 use crate::admin::http::{Content, HttpResponse, Stream};
 use crate::admin::json::Writer;
@@ -105,7 +105,7 @@ impl Routes {
 }
 
 fn failure(name: &str, error: ReplyError) -> HttpResponse {
-    finished(503, name, Map::new(), Err(error.to_string()))
+    command_response(503, name, Map::new(), Err(error.to_string()))
 }
 
 /// An object whose values are lists. The items of each list are added in a row.

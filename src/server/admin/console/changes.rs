@@ -81,35 +81,35 @@ impl Console {
     }
 
     /// A token for a change of one znode.
-    pub(super) fn told_token(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        let path = path_of(asked)?;
+    pub(super) fn api_token(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        let path = path_of(request)?;
         self.check_may_change(viewer, &self.tree()?, path)?;
-        let token = self.tokens.give(viewer.ids(), path);
+        let token = self.tokens.issue(viewer.ids(), path);
         let token = token.map_err(|error| Refusal(500, format!("The system gives no random numbers: {error}")))?;
         Ok(object(json!({"token": token, "data_bytes_max": DATA_BYTES_MAX})))
     }
 
     /// Changes a znode, and says as of which transaction.
-    pub(super) fn change(&self, change: Change, viewer: &Viewer, asked: &Request, upload: Upload) -> ApiResult {
-        let path = path_of(asked)?;
+    pub(super) fn change(&self, change: Change, viewer: &Viewer, request: &Request, upload: Upload) -> ApiResult {
+        let path = path_of(request)?;
         let tree = self.tree()?;
         self.check_may_change(viewer, &tree, path)?;
-        let token = asked.headers.get(TOKEN).and_then(|token| token.to_str().ok()).unwrap_or_default();
-        if !self.tokens.take(token, viewer.ids(), path) {
+        let token = request.headers.get(TOKEN).and_then(|token| token.to_str().ok()).unwrap_or_default();
+        if !self.tokens.redeem(token, viewer.ids(), path) {
             let why = "This request has no valid token of the console's page. Reload the page, and try again.";
             return Err(Refusal(403, why.to_owned()));
         }
         let (write, count) = match change {
             Change::Create => (create(&tree, path, &data(upload)?), 1),
-            Change::Set => (set(path, &data(upload)?, version(asked)?), 1),
-            Change::Delete => delete(viewer, &tree, path, version(asked)?, parameter(asked, "name"))?,
-            Change::Restore => return self.bring_back(viewer, asked, path, &tree),
+            Change::Set => (set(path, &data(upload)?, version(request)?), 1),
+            Change::Delete => delete(viewer, &tree, path, version(request)?, parameter(request, "name"))?,
+            Change::Restore => return self.restore_deleted(viewer, request, path, &tree),
             Change::Copy | Change::Move => {
-                return self.transplant(viewer, asked, path, &tree, change == Change::Move);
+                return self.copy_or_move(viewer, request, path, &tree, change == Change::Move);
             }
             Change::Acl => {
-                let is_sure = parameter(asked, "sure") == Some("true");
-                (acls::set_acl(viewer, path, tree.get(path), version(asked)?, &data(upload)?, is_sure)?, 1)
+                let is_sure = parameter(request, "sure") == Some("true");
+                (acls::set_acl(viewer, path, tree.get(path), version(request)?, &data(upload)?, is_sure)?, 1)
             }
         };
         let bytes_max = self.config.max_buffer_bytes as usize;
@@ -117,11 +117,11 @@ impl Console {
             let why = format!("This request has {} bytes. jute.maxbuffer allows {bytes_max}.", write.bytes());
             return Err(Refusal(413, why));
         }
-        match self.control.write(asked.client.ip, viewer.logins(), &write) {
+        match self.control.write(request.client.ip, viewer.logins(), &write) {
             Ok(reply) if reply.err == ErrorCode::Ok.code() => {
                 Ok(object(json!({"path": path, "zxid": reply.zxid.to_string(), "znodes": count})))
             }
-            Ok(reply) => Err(self.explained(change, path, count > 1, reply.err)),
+            Ok(reply) => Err(self.explain(change, path, count > 1, reply.err)),
             Err(NoReply::NoSession) => Err(Refusal(
                 503,
                 "The server accepts no writes now. Your change was not made. See Ensemble.".to_owned(),
@@ -134,7 +134,7 @@ impl Console {
     }
 
     /// Says in words why the server has refused a change.
-    fn explained(&self, change: Change, path: &str, has_children: bool, code: i32) -> Refusal {
+    fn explain(&self, change: Change, path: &str, has_children: bool, code: i32) -> Refusal {
         const CODES: [ErrorCode; 10] = [
             ErrorCode::BadVersion,
             ErrorCode::NoNode,
@@ -182,8 +182,9 @@ impl Console {
     }
 }
 
-fn version(asked: &Request) -> Result<i32, Refusal> {
-    let version = parameter(asked, "version").and_then(|version| version.parse().ok()).filter(|version| *version >= 0);
+fn version(request: &Request) -> Result<i32, Refusal> {
+    let version =
+        parameter(request, "version").and_then(|version| version.parse().ok()).filter(|version| *version >= 0);
     version.ok_or_else(|| Refusal::bad("version must be the version that you have seen"))
 }
 

@@ -7,12 +7,12 @@ use ringkeeper_core::tree::Znode;
 use serde_json::{Value, json};
 
 use super::guard::Viewer;
-use super::znodes::{Needle, find, may_not};
+use super::znodes::{Needle, find, read_denied};
 use super::{ApiResult, Console, Refusal, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::HttpRequest as Request;
 
-/// Children in one answer, unless the request has another number.
+/// Children in one response, unless the request has another number.
 const PAGE: usize = 200;
 const PAGE_MAX: usize = 1000;
 
@@ -26,8 +26,8 @@ enum Order {
 }
 
 impl Order {
-    fn of(asked: &Request) -> Result<Order, Refusal> {
-        match parameter(asked, "sort") {
+    fn of(request: &Request) -> Result<Order, Refusal> {
+        match parameter(request, "sort") {
             None | Some("name") => Ok(Order::Name),
             Some("children") => Ok(Order::Children),
             Some("data") => Ok(Order::Data),
@@ -36,7 +36,7 @@ impl Order {
         }
     }
 
-    /// Znodes that the viewer may not read come last, so that their place tells nothing.
+    /// Znodes that the viewer may not read come last, so that their place reveals nothing.
     fn compare(self, viewer: &Viewer, a: &Znode<'_>, b: &Znode<'_>) -> Ordering {
         let key = |znode: &Znode<'_>| match self {
             Order::Name => None,
@@ -49,8 +49,8 @@ impl Order {
     }
 }
 
-fn number(asked: &Request, key: &str, default: usize) -> Result<usize, Refusal> {
-    let number = parameter(asked, key).map_or(Ok(default), str::parse);
+fn number(request: &Request, key: &str, default: usize) -> Result<usize, Refusal> {
+    let number = parameter(request, key).map_or(Ok(default), str::parse);
     number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
 }
 
@@ -58,21 +58,21 @@ impl Console {
     /// A page of the children that have `filter` in their names. In the order of names: the first ones, those behind
     /// the name `after`, those before the name `before`, or those around a name. In another order (`sort`): those from
     /// the place `from` on.
-    pub(super) fn told_children(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        viewer.check_enough()?;
-        let path = path_of(asked)?;
-        let count = number(asked, "count", PAGE)?.clamp(1, PAGE_MAX);
-        let order = Order::of(asked)?;
+    pub(super) fn api_children(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        viewer.check_enforced_schemes()?;
+        let path = path_of(request)?;
+        let count = number(request, "count", PAGE)?.clamp(1, PAGE_MAX);
+        let order = Order::of(request)?;
         let by_name = order == Order::Name;
-        let skipped = if by_name { 0 } else { number(asked, "from", 0)? };
-        let name = |key: &str| if by_name { parameter(asked, key).map(str::as_bytes) } else { None };
+        let skipped = if by_name { 0 } else { number(request, "from", 0)? };
+        let name = |key: &str| if by_name { parameter(request, key).map(str::as_bytes) } else { None };
         let [after, before, around] = ["after", "before", "around"].map(name);
         let border = after.or(before).or(around).unwrap_or_default();
-        let filter = Needle::new(parameter(asked, "filter").unwrap_or_default());
+        let filter = Needle::new(parameter(request, "filter").unwrap_or_default());
         let tree = self.tree()?;
         let znode = find(&tree, path)?;
         if !viewer.may_read(znode) {
-            return Err(may_not(path));
+            return Err(read_denied(path));
         }
         // Up to a page on each side of the border, the nearest first.
         let mut left = Vec::new();

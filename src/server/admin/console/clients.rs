@@ -34,7 +34,7 @@ pub struct List(Mutex<Option<(std::time::Instant, Arc<Vec<Row>>)>>);
 
 impl List {
     /// Frees an old list.
-    pub fn tidy(&self) {
+    pub fn evict_expired(&self) {
         let mut list = self.0.lock();
         if list.as_ref().is_some_and(|(made, _)| made.elapsed() > LIST_AGE_MAX) {
             *list = None;
@@ -48,18 +48,18 @@ struct Row {
     timeout_ms: i32,
     ephemerals: usize,
     /// Set if the client is connected to this server.
-    connection: Option<Connection>,
+    connection: Option<ConnectionStats>,
 }
 
 /// The connection of a session.
-struct Connection {
+struct ConnectionStats {
     peer: SocketAddr,
     secured: bool,
     /// The age of the connection, and the time since the client last sent anything.
     since_ms: u64,
     silent_ms: u64,
     queued: usize,
-    /// Whether a write waits because of a limit of rate.
+    /// Whether a write waits because of a rate limit.
     slowed: bool,
     received: u64,
     sent: u64,
@@ -98,13 +98,13 @@ impl Console {
 
     /// A page of sessions: `sort` names a column, with `-` before it the largest come first; `filter` is a part of the
     /// address or id; `from` is the number of rows before the page.
-    pub(super) fn told_sessions(&self, asked: &Request, now: Instant) -> ApiResult {
+    pub(super) fn api_sessions(&self, request: &Request, now: Instant) -> ApiResult {
         let from =
-            parameter(asked, "from").map_or(Ok(0), str::parse).map_err(|_| Refusal::bad("from must be a number"))?;
-        let filter = parameter(asked, "filter").unwrap_or_default().to_ascii_lowercase();
+            parameter(request, "from").map_or(Ok(0), str::parse).map_err(|_| Refusal::bad("from must be a number"))?;
+        let filter = parameter(request, "filter").unwrap_or_default().to_ascii_lowercase();
         let all = self.all_sessions(now)?;
         let mut rows: Vec<&Row> = all.iter().filter(|row| row.matches(&filter)).collect();
-        let sort = parameter(asked, "sort").unwrap_or_default();
+        let sort = parameter(request, "sort").unwrap_or_default();
         let (column, is_descending) = match sort.strip_prefix('-') {
             Some(column) => (column, true),
             None => (sort, false),
@@ -149,8 +149,8 @@ impl Console {
     }
 
     /// One session with its ephemerals and watches.
-    pub(super) fn told_session(&self, viewer: &Viewer, asked: &Request, now: Instant) -> ApiResult {
-        let id = parameter(asked, "id").and_then(session_id);
+    pub(super) fn api_session(&self, viewer: &Viewer, request: &Request, now: Instant) -> ApiResult {
+        let id = parameter(request, "id").and_then(session_id);
         let id = id.ok_or_else(|| Refusal::bad("id must be a number such as 0x1f"))?;
         let all = self.all_sessions(now)?;
         let Some(row) = all.iter().find(|row| row.session == id) else {
@@ -159,20 +159,20 @@ impl Console {
         let held = self.control.session_details(id)?;
         let tree = self.tree()?;
         let shown = |path: &str| viewer.visible(&tree, path);
-        let mut told = object(self.rows_json(&[row])?.remove(0));
-        told.insert("ephemeral_paths".into(), held.ephemerals.iter().map(|path| json!(shown(path))).collect());
+        let mut fields = object(self.rows_json(&[row])?.remove(0));
+        fields.insert("ephemeral_paths".into(), held.ephemerals.iter().map(|path| json!(shown(path))).collect());
         let watches = held
             .watches
             .iter()
             .map(|(path, (data, children))| json!({"path": shown(path), "data": data, "children": children}));
-        told.insert("watched_paths".into(), watches.collect());
-        told.insert("told_at_most".into(), json!(DETAILS_MAX));
-        Ok(told)
+        fields.insert("watched_paths".into(), watches.collect());
+        fields.insert("told_at_most".into(), json!(DETAILS_MAX));
+        Ok(fields)
     }
 
     /// The clients of this server that watch a znode.
-    pub(super) fn told_watchers(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        let path = path_of(asked)?;
+    pub(super) fn api_watchers(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        let path = path_of(request)?;
         let tree = self.tree()?;
         viewer.check_known(&tree, path)?;
         let watched = path.to_owned();
@@ -183,9 +183,9 @@ impl Console {
     }
 }
 
-fn connection(named: &ListedConnection, now: Instant) -> Connection {
+fn connection(named: &ListedConnection, now: Instant) -> ConnectionStats {
     let ListedConnection { info, watches } = named;
-    Connection {
+    ConnectionStats {
         peer: info.peer,
         secured: info.secured,
         since_ms: now.since_ms(info.accepted),
@@ -204,7 +204,7 @@ type Key = fn(&Row) -> (u64, String);
 
 /// The key by which a column is sorted.
 fn column_key(column: &str) -> Result<Key, Refusal> {
-    fn of(row: &Row, metric: fn(&Connection) -> u64) -> (u64, String) {
+    fn of(row: &Row, metric: fn(&ConnectionStats) -> u64) -> (u64, String) {
         (row.connection.as_ref().map_or(0, metric), String::new())
     }
     let key: Key = match column {
@@ -233,14 +233,14 @@ impl Row {
     }
 
     fn json(&self) -> Value {
-        let mut told = object(json!({
+        let mut fields = object(json!({
             "session": self.session.to_string(),
             "timeout_ms": self.timeout_ms,
             "ephemerals": self.ephemerals,
         }));
         if let Some(connection) = &self.connection {
             let latency = &connection.latency;
-            told.extend(object(json!({
+            fields.extend(object(json!({
                 "address": connection.peer.to_string(),
                 "secured": connection.secured,
                 "since_ms": connection.since_ms,
@@ -255,6 +255,6 @@ impl Row {
                 "watches": connection.watches,
             })));
         }
-        told.into()
+        fields.into()
     }
 }

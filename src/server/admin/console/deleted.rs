@@ -242,7 +242,7 @@ impl Console {
         for start in starts {
             let run = deleted_since(start, &log_dir, path, until, began).map_err(|error| match error {
                 SearchFailure::Storage(error) => Refusal(500, format!("The log cannot be read: {error}")),
-                SearchFailure::TooLarge => explained_limit(path),
+                SearchFailure::TooLarge => too_much_deleted(path),
                 SearchFailure::Late => Refusal(
                     504,
                     format!("The search for {path} in the log takes too long for the console. Use ringkeeper-snapshot export."),
@@ -272,26 +272,26 @@ impl Console {
     }
 
     /// Creates a deleted znode again, with all that was deleted with it.
-    pub(super) fn bring_back(&self, viewer: &Viewer, asked: &Request, path: &str, tree: &Tree) -> ApiResult {
+    pub(super) fn restore_deleted(&self, viewer: &Viewer, request: &Request, path: &str, tree: &Tree) -> ApiResult {
         if tree.get(path).is_some() {
             return Err(Refusal(409, format!("{path} exists.")));
         }
         let znodes = self.deleted(path, tree.zxid())?;
         if znodes.len() > ZNODES_MAX {
-            return Err(explained_limit(path));
+            return Err(too_much_deleted(path));
         }
         let created = || znodes.iter().map(|(path, saved)| (path.clone(), saved));
-        let last = self.create_all(viewer, asked, created()).map_err(|failed| {
-            let why = failed.explained("The znode above it is gone too. Restore that first.");
+        let last = self.create_all(viewer, request, created()).map_err(|failed| {
+            let why = failed.explain("The znode above it is gone too. Restore that first.");
             Refusal(409, format!("{why} {} of {} znodes were restored.", failed.created, znodes.len()))
         })?;
-        let notes = self.restore_counters(viewer, asked, created());
+        let notes = self.restore_counters(viewer, request, created());
         Ok(object(json!({"path": path, "zxid": last.to_string(), "znodes": znodes.len(), "notes": notes})))
     }
 }
 
 /// The refusal to bring back too much at once.
-fn explained_limit(path: &str) -> Refusal {
+fn too_much_deleted(path: &str) -> Refusal {
     let why = format!(
         "More than {ZNODES_MAX} znodes or {} MiB were deleted with {path}. Use `ringkeeper-snapshot export` and \
          `ringkeeper-cli import`.",

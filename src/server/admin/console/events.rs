@@ -10,8 +10,8 @@ use ringkeeper_storage::journal::{Event, Filter, Found, Gap, Kind, ZnodeEntry};
 use serde_json::{Map, Value, json};
 
 use super::guard::{LoginMatch, Viewer};
-use super::queue::parse_turn;
-use super::{ApiResult, Console, Refusal, answer_json, parameter, path_of};
+use super::queue::parse_contender;
+use super::{ApiResult, Console, Refusal, json_response, parameter, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
 use crate::monitoring::words::environment;
@@ -19,59 +19,60 @@ use crate::shard::machine_defaults;
 use crate::telemetry::VERSION;
 use crate::telemetry::activity::session_id;
 
-/// Events in an answer, unless `limit` says otherwise, and at most.
+/// Events in a response, unless `limit` says otherwise, and at most.
 const LIMIT: (usize, usize) = (1000, 10_000);
-/// Events that are searched for the former holders of a lock, and holders in an answer.
+/// Events that are searched for the former holders of a lock, and holders in a response.
 const HOLDERS_MAX: (usize, usize) = (500, 20);
 
 impl Console {
-    /// Answers `events` or `diagnostics`. Both name users and contain log lines, so they are for operators only.
-    pub(in crate::admin) fn journal_command(&self, name: &str, asked: &Request) -> HttpResponse {
-        let answer = || {
-            let viewer = self.program(asked);
+    /// Handles `events` or `diagnostics`. Both name users and contain log lines, so they are for operators only.
+    pub(in crate::admin) fn journal_command(&self, name: &str, request: &Request) -> HttpResponse {
+        let run = || {
+            let viewer = self.program_viewer(request);
             let tree = self.tree()?;
-            if self.admit(asked).is_err() && !self.is_administrator(&viewer, &tree) {
+            if self.admit(request).is_err() && !self.is_administrator(&viewer, &tree) {
                 return Err(Refusal(403, format!("{name} needs the permission ADMIN on /, or the console's login")));
             }
-            let login = asked.authorization.as_ref().and_then(|header| header.strip_prefix("digest "));
+            let login = request.authorization.as_ref().and_then(|header| header.strip_prefix("digest "));
             let login = login.map(|login| self.check_login(login.as_bytes())).transpose()?;
-            let mut told = if name == "events" { self.events(&viewer, &tree, asked)? } else { self.diagnostics() };
-            told.extend(object(json!({
+            let mut fields = if name == "events" { self.events(&viewer, &tree, request)? } else { self.diagnostics() };
+            fields.extend(object(json!({
                 "members": self.monitor.admin_servers(),
                 "command": name,
                 "is_user_unknown": login == Some(LoginMatch::UnknownUser),
             })));
-            Ok(told)
+            Ok(fields)
         };
-        answer_json(answer())
+        json_response(run())
     }
 
     /// Parameters: `session`, `path`, `member`, `incidents=true`, `limit`, and the [times](time) `since` and `until`.
     /// Local times are in `zone`, such as Europe/Berlin, or `offset` minutes east of UTC, or the server's zone.
-    pub(super) fn told_events(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        self.events(viewer, &self.tree()?, asked)
+    pub(super) fn api_events(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        self.events(viewer, &self.tree()?, request)
     }
 
     /// The clients that have held the lock of this znode, the last one first.
-    pub(super) fn told_holders(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        let lock = path_of(asked)?;
+    pub(super) fn api_holders(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        let lock = path_of(request)?;
         let tree = self.tree()?;
         let filter = Filter { path: Some(lock.to_owned()), limit: HOLDERS_MAX.0, ..Filter::default() };
         let events = self.find(viewer, &tree, &filter).events;
         let ends = events.iter().filter(|event| event.kind == Kind::Deleted || event.kind.ends_session());
-        let mut turns: Vec<Turn<'_>> =
-            ends.flat_map(|event| event.znodes.iter().filter_map(move |znode| Turn::of(lock, event, znode))).collect();
-        turns.sort_by_key(|turn| std::cmp::Reverse(turn.event.zxid));
-        // The oldest turn that outlived the one at hand, and the oldest such turn that shares the lock with nobody.
+        let mut contenders: Vec<FormerContender<'_>> = ends
+            .flat_map(|event| event.znodes.iter().filter_map(move |znode| FormerContender::of(lock, event, znode)))
+            .collect();
+        contenders.sort_by_key(|contender| std::cmp::Reverse(contender.event.zxid));
+        // The oldest contender that outlived the one at hand, and the oldest such one that shares the lock with nobody.
         let mut oldest = [i64::MAX; 2];
         let outlives = |oldest: &mut [i64; 2], czxid: i64, is_shared: bool| {
             *oldest = [oldest[0].min(czxid), if is_shared { oldest[1] } else { oldest[1].min(czxid) }];
         };
-        for turn in tree.get(lock).map(|znode| self.turns_below(znode)).unwrap_or_default() {
-            outlives(&mut oldest, turn.znode.meta().czxid.0, turn.is_shared);
+        for contender in tree.get(lock).map(|znode| self.contenders_below(znode)).unwrap_or_default() {
+            outlives(&mut oldest, contender.znode.meta().czxid.0, contender.is_shared);
         }
         let mut holders = Vec::new();
-        for Turn { event, znode, czxid, is_shared } in turns {
+        for FormerContender { event, znode, czxid, is_shared } in contenders {
             if znode.path == lock || czxid < oldest[usize::from(is_shared)] {
                 holders
                     .push(json!({"path": znode.path, "owner": znode.owner, "since": znode.ctime, "end": event.json()}));
@@ -82,8 +83,8 @@ impl Console {
         Ok(object(json!({"path": lock, "holders": holders})))
     }
 
-    fn events(&self, viewer: &Viewer, tree: &Tree, asked: &Request) -> ApiResult {
-        let filter = filter_of(asked)?;
+    fn events(&self, viewer: &Viewer, tree: &Tree, request: &Request) -> ApiResult {
+        let filter = filter_of(request)?;
         let found = self.find(viewer, tree, &filter);
         Ok(object(json!({
             "server": self.config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0),
@@ -129,35 +130,35 @@ impl Console {
 }
 
 /// An ephemeral znode of a lock, and the event of its removal.
-struct Turn<'a> {
+struct FormerContender<'a> {
     event: &'a Event,
     znode: &'a ZnodeEntry,
     czxid: i64,
     is_shared: bool,
 }
 
-impl<'a> Turn<'a> {
+impl<'a> FormerContender<'a> {
     /// A lock is either the ephemeral itself, or the parent of sequential ones.
-    fn of(lock: &str, event: &'a Event, znode: &'a ZnodeEntry) -> Option<Turn<'a>> {
+    fn of(lock: &str, event: &'a Event, znode: &'a ZnodeEntry) -> Option<FormerContender<'a>> {
         let is_shared = match path::split(&znode.path)? {
             _ if znode.path == lock => false,
-            (parent, name) if parent == lock => parse_turn(name)?.1,
+            (parent, name) if parent == lock => parse_contender(name)?.1,
             _ => return None,
         };
-        Some(Turn { event, znode, czxid: znode.czxid?, is_shared })
+        Some(FormerContender { event, znode, czxid: znode.czxid?, is_shared })
     }
 }
 
-fn filter_of(asked: &Request) -> Result<Filter, Refusal> {
+fn filter_of(request: &Request) -> Result<Filter, Refusal> {
     let number = |key: &str| {
-        let number = parameter(asked, key).map(str::parse::<i64>).transpose();
+        let number = parameter(request, key).map(str::parse::<i64>).transpose();
         number.map_err(|_| Refusal::bad(format!("{key} must be a number")))
     };
-    let session = parameter(asked, "session").map(|text| session_id(text).map(|id| id.to_string()));
+    let session = parameter(request, "session").map(|text| session_id(text).map(|id| id.to_string()));
     // A server without a database of time zones knows only the offset.
     let offset =
         number("offset")?.and_then(|minutes| Offset::from_seconds(i32::try_from(minutes).ok()?.checked_mul(60)?).ok());
-    let zone = parameter(asked, "zone").and_then(|name| TimeZone::get(name).ok()).or(offset.map(TimeZone::fixed));
+    let zone = parameter(request, "zone").and_then(|name| TimeZone::get(name).ok()).or(offset.map(TimeZone::fixed));
     let now = Timestamp::now().to_zoned(zone.unwrap_or_else(TimeZone::system));
     let bound = |key: &str, start: Option<i64>, pick: fn(&time::Moment) -> i64| {
         // Programs send any number of ms. The page sends what a person has typed, and names the zone.
@@ -168,7 +169,7 @@ fn filter_of(asked: &Request) -> Result<Filter, Refusal> {
                 _ => Err(Refusal::bad(format!("{key}: {error}"))),
             },
         };
-        parameter(asked, key).map(parse).transpose()
+        parameter(request, key).map(parse).transpose()
     };
     let since = bound("since", None, |moment| moment.ms)?;
     Ok(Filter {
@@ -177,9 +178,9 @@ fn filter_of(asked: &Request) -> Result<Filter, Refusal> {
         session: session
             .map(|id| id.ok_or_else(|| Refusal::bad("session must be a number such as 0x1f")))
             .transpose()?,
-        path: parameter(asked, "path").map(|_| path_of(asked).map(str::to_owned)).transpose()?,
+        path: parameter(request, "path").map(|_| path_of(request).map(str::to_owned)).transpose()?,
         member: number("member")?,
-        incidents: parameter(asked, "incidents") == Some("true"),
+        incidents: parameter(request, "incidents") == Some("true"),
         limit: number("limit")?.map_or(LIMIT.0, |limit| limit.clamp(1, LIMIT.1 as i64) as usize),
     })
 }

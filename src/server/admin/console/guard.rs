@@ -57,28 +57,28 @@ const FORWARDED: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-forwarde
 
 impl Console {
     /// Returns the viewer, or the refusal of the request.
-    pub(super) fn admit(&self, asked: &Request) -> Result<Viewer, HttpResponse> {
+    pub(super) fn admit(&self, request: &Request) -> Result<Viewer, HttpResponse> {
         let Some(console) = self.config.admin_server.as_ref().and_then(|admin| admin.console.as_ref()) else {
             return Err(refused(404, "The console is off: ringkeeper.console=false."));
         };
-        let header = |name: &str| asked.headers.get(name).and_then(|value| value.to_str().ok());
-        let mut viewer = self.stranger(asked);
+        let header = |name: &str| request.headers.get(name).and_then(|value| value.to_str().ok());
+        let mut viewer = self.anonymous_viewer(request);
         match &console.login {
             Some(login) => {
                 let shown = header("authorization").and_then(|value| credentials(value.strip_prefix("Basic ")?));
                 let ids = self.config.client_auth.digest_identities(shown.as_deref().unwrap_or_default());
                 if shown.is_none() || !ids.iter().any(|id| id.scheme == "super" || id.id == *login) {
-                    let mut answer = refused(401, "This console needs a login.");
-                    answer
+                    let mut response = refused(401, "This console needs a login.");
+                    response
                         .headers
                         .push(("www-authenticate", "Basic realm=\"ringkeeper\", charset=\"UTF-8\"".to_owned()));
-                    return Err(answer);
+                    return Err(response);
                 }
                 viewer.is_operator = true;
                 self.add_login(&mut viewer, shown);
             }
             None => {
-                let is_local = asked.client.ip.is_loopback() && FORWARDED.iter().all(|name| header(name).is_none());
+                let is_local = request.client.ip.is_loopback() && FORWARDED.iter().all(|name| header(name).is_none());
                 if !is_local {
                     let why = "The console answers only on the machine of the server. Open it through a tunnel, \
                                ssh -L 8080:localhost:8080 HOST, or set ringkeeper.consoleLogin.";
@@ -92,7 +92,7 @@ impl Console {
         let is_foreign = |origin: &str| origin.split_once("://").map(|(_, host)| host) != header("host");
         let from_elsewhere = matches!(header("sec-fetch-site"), Some("cross-site" | "same-site"));
         // Links on other sites may open the page, but not the API.
-        let is_link = header("sec-fetch-mode") == Some("navigate") && !asked.path.contains("/api/");
+        let is_link = header("sec-fetch-mode") == Some("navigate") && !request.path.contains("/api/");
         if header("origin").is_some_and(is_foreign) || (from_elsewhere && !is_link) {
             return Err(refused(403, "Another site sent this request."));
         }
@@ -106,9 +106,9 @@ impl Console {
     }
 
     /// A viewer without a login. The server knows only the address.
-    pub(super) fn stranger(&self, asked: &Request) -> Viewer {
+    pub(super) fn anonymous_viewer(&self, request: &Request) -> Viewer {
         Viewer {
-            ids: vec![Id::new("ip", asked.client.ip.to_string())],
+            ids: vec![Id::new("ip", request.client.ip.to_string())],
             logins: Vec::new(),
             skip_acl: self.config.skip_acl,
             enforced_schemes: self.config.client_auth.enforced_schemes.clone(),
@@ -117,9 +117,9 @@ impl Console {
     }
 
     /// A viewer with a login in the form of the command `snapshot`, or without one.
-    pub(super) fn program(&self, asked: &Request) -> Viewer {
-        let mut viewer = self.stranger(asked);
-        let login = asked.authorization.as_ref().and_then(|login| identities(&self.config, login, asked));
+    pub(super) fn program_viewer(&self, request: &Request) -> Viewer {
+        let mut viewer = self.anonymous_viewer(request);
+        let login = request.authorization.as_ref().and_then(|login| identities(&self.config, login, request));
         viewer.ids.extend(login.into_iter().flatten());
         viewer
     }
@@ -130,11 +130,11 @@ impl Console {
         let login = admin.and_then(|admin| admin.console.as_ref()?.login.as_ref());
         let may_administer = viewer.skip_acl || acl::check(tree.root().acl(), perms::ADMIN, &viewer.ids).is_ok();
         login.is_some_and(|login| viewer.ids.contains(&Id::new("digest", login.as_str())))
-            || may_administer && viewer.has_shown_enough()
+            || may_administer && viewer.has_enforced_scheme()
     }
 
     /// Refuses a password that no ACL and no setting has for this user. Blocks.
-    pub(super) fn told_login(&self, viewer: &Viewer) -> ApiResult {
+    pub(super) fn api_login(&self, viewer: &Viewer) -> ApiResult {
         let Some(login) = viewer.logins.last() else { return Err(Refusal::bad("There is no login to check")) };
         let user = user_of(login);
         match self.check_login(login)? {
@@ -237,14 +237,14 @@ impl Viewer {
     }
 
     /// Whether the viewer has an identity that clients need too.
-    fn has_shown_enough(&self) -> bool {
-        let is_enough = |id: &Id| id.scheme == "super" || self.enforced_schemes.contains(&id.scheme);
-        self.enforced_schemes.is_empty() || self.is_operator || self.ids.iter().any(is_enough)
+    fn has_enforced_scheme(&self) -> bool {
+        let is_accepted = |id: &Id| id.scheme == "super" || self.enforced_schemes.contains(&id.scheme);
+        self.enforced_schemes.is_empty() || self.is_operator || self.ids.iter().any(is_accepted)
     }
 
     /// Refuses viewers without such an identity, as clients are refused.
-    pub(super) fn check_enough(&self) -> Result<(), Refusal> {
-        if self.has_shown_enough() {
+    pub(super) fn check_enforced_schemes(&self) -> Result<(), Refusal> {
+        if self.has_enforced_scheme() {
             return Ok(());
         }
         let schemes = self.enforced_schemes.iter().map(|scheme| &**scheme).collect::<Vec<_>>().join(" or ");
@@ -253,10 +253,10 @@ impl Viewer {
 
     /// Whether the viewer may see the data and the names of the children.
     pub(super) fn may_read(&self, znode: Znode<'_>) -> bool {
-        self.has_shown_enough() && (self.skip_acl || acl::check(znode.acl(), perms::READ, &self.ids).is_ok())
+        self.has_enforced_scheme() && (self.skip_acl || acl::check(znode.acl(), perms::READ, &self.ids).is_ok())
     }
 
-    /// Refuses a path that the viewer may see only in part, because the answer would tell whether the znode exists.
+    /// Refuses a path that the viewer may see only in part, because the response would reveal whether the znode exists.
     pub(super) fn check_known(&self, tree: &Tree, path: &str) -> Result<(), Refusal> {
         let shown = self.visible(tree, path);
         let Some(above) = shown.strip_suffix(HIDDEN) else { return Ok(()) };
@@ -297,14 +297,14 @@ impl Viewer {
         let existed = |znode: &Znode<'_>| {
             zxid.is_none_or(|zxid| znode.meta().czxid < zxid || znode.meta().czxid == zxid && exists)
         };
-        if self.has_shown_enough() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
+        if self.has_enforced_scheme() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
             return path.to_owned();
         }
         let mut descent = tree.nodes_along(path).into_iter();
         let mut parent = descent.next();
         let mut end = 0;
         for name in path.split('/').skip(1).filter(|name| !name.is_empty()) {
-            let was_public = end + 1 + name.len() <= public_bytes && self.has_shown_enough();
+            let was_public = end + 1 + name.len() <= public_bytes && self.has_enforced_scheme();
             if !parent.map_or(was_public, |parent| self.may_read(parent)) {
                 // In an invalid path, which a failed request may have, `end` can be within a character.
                 return format!("{}{HIDDEN}", &path[..path.floor_char_boundary(end)]);
@@ -330,7 +330,7 @@ mod tests {
         let console = Console::new(Arc::new(Monitor::new(&config, 1, Arc::default())));
         let status = |ip: [u8; 4]| {
             let headers = [("host".parse().unwrap(), "localhost".parse().unwrap())].into_iter().collect();
-            let asked = Request {
+            let request = Request {
                 path: "/console/api/znode".to_owned(),
                 query: Vec::new(),
                 authorization: None,
@@ -338,7 +338,7 @@ mod tests {
                 client: Client { ip: ip.into(), certificates: Arc::new([]) },
                 upload: None,
             };
-            console.admit(&asked).map_or_else(|refused| refused.status, |_| 200)
+            console.admit(&request).map_or_else(|refused| refused.status, |_| 200)
         };
         assert_eq!((status([10, 0, 0, 1]), status([127, 0, 0, 1])), (403, 200));
     }

@@ -39,7 +39,7 @@ mod tokens;
 mod znode_history;
 mod znodes;
 
-/// Headers of every answer. With them, the browser loads nothing from other sites, runs no inline scripts, and shows
+/// Headers of every response. With them, the browser loads nothing from other sites, runs no inline scripts, and shows
 /// the page in no frame.
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -82,8 +82,8 @@ impl Console {
     }
 
     /// Frees old lists.
-    pub fn tidy(&self) {
-        self.sessions.tidy();
+    pub fn evict_expired(&self) {
+        self.sessions.evict_expired();
     }
 }
 
@@ -104,17 +104,17 @@ impl From<QueryError> for Refusal {
     }
 }
 
-fn parameter<'a>(asked: &'a Request, key: &str) -> Option<&'a str> {
-    asked.query.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str())
+fn parameter<'a>(request: &'a Request, key: &str) -> Option<&'a str> {
+    request.query.iter().find(|(known, _)| known == key).map(|(_, value)| value.as_str())
 }
 
-fn path_of(asked: &Request) -> Result<&str, Refusal> {
-    let path = parameter(asked, "path").unwrap_or("/");
+fn path_of(request: &Request) -> Result<&str, Refusal> {
+    let path = parameter(request, "path").unwrap_or("/");
     if path.starts_with('/') { Ok(path) } else { Err(Refusal::bad("path must begin with /")) }
 }
 
-fn answer_json(told: ApiResult) -> HttpResponse {
-    let (status, object) = match told {
+fn json_response(fields: ApiResult) -> HttpResponse {
+    let (status, object) = match fields {
         Ok(object) => (200, object),
         Err(Refusal(status, why)) => (status, Map::from_iter([("error".to_owned(), json!(why))])),
     };
@@ -122,64 +122,65 @@ fn answer_json(told: ApiResult) -> HttpResponse {
     HttpResponse::text(status, "application/json", text)
 }
 
-fn guarded(mut answer: HttpResponse) -> HttpResponse {
-    answer.headers.extend(HEADERS.map(|(name, value)| (name, value.to_owned())));
-    answer
+fn with_security_headers(mut response: HttpResponse) -> HttpResponse {
+    response.headers.extend(HEADERS.map(|(name, value)| (name, value.to_owned())));
+    response
 }
 
 impl Console {
-    /// Answers a request to the console. Blocks. `rest` is the path behind [`CONSOLE`].
-    pub(super) fn answer(&self, rest: &str, now: Instant, wall: WallMs, mut asked: Request) -> HttpResponse {
-        let viewer = match self.admit(&asked) {
+    /// Handles a request to the console. Blocks. `rest` is the path behind [`CONSOLE`].
+    pub(super) fn handle(&self, rest: &str, now: Instant, wall: WallMs, mut request: Request) -> HttpResponse {
+        let viewer = match self.admit(&request) {
             Ok(viewer) => viewer,
-            Err(refused) => return guarded(refused),
+            Err(refused) => return with_security_headers(refused),
         };
-        if let Some(upload) = asked.upload.take() {
-            return guarded(match rest.strip_prefix("/api/").and_then(Change::named) {
-                Some(change) => answer_json(self.change(change, &viewer, &asked, upload)),
+        if let Some(upload) = request.upload.take() {
+            return with_security_headers(match rest.strip_prefix("/api/").and_then(Change::named) {
+                Some(change) => json_response(self.change(change, &viewer, &request, upload)),
                 None => {
-                    let mut answer = HttpResponse::text(405, "text/plain; charset=utf-8", "This address only reads.\n");
-                    answer.headers.push(("allow", "GET, HEAD".to_owned()));
-                    answer
+                    let mut response =
+                        HttpResponse::text(405, "text/plain; charset=utf-8", "This address only reads.\n");
+                    response.headers.push(("allow", "GET, HEAD".to_owned()));
+                    response
                 }
             });
         }
-        guarded(match rest.strip_prefix("/api/") {
-            Some("data") => self.download(&viewer, &asked).unwrap_or_else(|refusal| answer_json(Err(refusal))),
-            Some("export") => self.export(&viewer, &asked).unwrap_or_else(|refusal| answer_json(Err(refusal))),
-            Some(name) => answer_json(self.told(name, &viewer, &asked, now, wall)),
-            None => page::answer(rest),
+        with_security_headers(match rest.strip_prefix("/api/") {
+            Some("data") => self.download(&viewer, &request).unwrap_or_else(|refusal| json_response(Err(refusal))),
+            Some("export") => self.export(&viewer, &request).unwrap_or_else(|refusal| json_response(Err(refusal))),
+            Some(name) => json_response(self.route_api(name, &viewer, &request, now, wall)),
+            None => page::handle(rest),
         })
     }
 
-    fn told(&self, name: &str, viewer: &Viewer, asked: &Request, now: Instant, wall: WallMs) -> ApiResult {
+    fn route_api(&self, name: &str, viewer: &Viewer, request: &Request, now: Instant, wall: WallMs) -> ApiResult {
         match name {
-            "activity" => self.told_activity(viewer, &asked.query, now, |sessions| {
+            "activity" => self.api_activity(viewer, &request.query, now, |sessions| {
                 let clients = self.monitor.clients_of(&sessions).into_iter().flatten();
                 clients.filter_map(|(session, client)| Some((session, client.address.parse().ok()?))).collect()
             }),
-            "children" => self.told_children(viewer, asked),
-            "configuration" => self.told_configuration(),
-            "ensemble" => self.told_ensemble(),
-            "events" => self.told_events(viewer, asked),
-            "history" => self.told_history(asked),
-            "holders" => self.told_holders(viewer, asked),
-            "overview" => self.told_overview(wall),
-            "login" => self.told_login(viewer),
-            "past" => self.told_past(viewer, asked),
-            "queue" => self.told_queue(viewer, asked),
-            "search" => self.told_search(viewer, asked),
-            "session" => self.told_session(viewer, asked, now),
-            "sessions" => self.told_sessions(asked, now),
-            "token" => self.told_token(viewer, asked),
-            "watchers" => self.told_watchers(viewer, asked),
-            "znode" => self.told_znode(viewer, asked),
+            "children" => self.api_children(viewer, request),
+            "configuration" => self.api_configuration(),
+            "ensemble" => self.api_ensemble(),
+            "events" => self.api_events(viewer, request),
+            "history" => self.api_history(request),
+            "holders" => self.api_holders(viewer, request),
+            "overview" => self.api_overview(wall),
+            "login" => self.api_login(viewer),
+            "past" => self.api_past(viewer, request),
+            "queue" => self.api_queue(viewer, request),
+            "search" => self.api_search(viewer, request),
+            "session" => self.api_session(viewer, request, now),
+            "sessions" => self.api_sessions(request, now),
+            "token" => self.api_token(viewer, request),
+            "watchers" => self.api_watchers(viewer, request),
+            "znode" => self.api_znode(viewer, request),
             _ => Err(Refusal(404, format!("There is no {CONSOLE}/api/{name}"))),
         }
     }
 
     /// `addresses` finds the clients of sessions. Those that it does not find have no address in the reply.
-    fn told_activity(
+    fn api_activity(
         &self,
         viewer: &Viewer,
         parameters: &[(String, String)],
@@ -190,30 +191,30 @@ impl Console {
         let tree = self.tree()?;
         viewer.check_known(&tree, query.path())?;
         let visible = |path: &str| viewer.visible(&tree, path);
-        let mut told =
-            self.telemetry.activity.told(&query, |path, zxid| viewer.visible_at(&tree, path, zxid), addresses);
-        told.insert("limits".into(), rates::told(&self.config.client_rates, &tree, now, visible));
-        Ok(told)
+        let mut fields =
+            self.telemetry.activity.to_json(&query, |path, zxid| viewer.visible_at(&tree, path, zxid), addresses);
+        fields.insert("limits".into(), rates::to_json(&self.config.client_rates, &tree, now, visible));
+        Ok(fields)
     }
 
-    /// Answers the command `activity`, for programs that may not open the console, such as those on other machines.
-    pub(super) fn activity_command(&self, asked: &Request, now: Instant) -> HttpResponse {
-        // Only its own clients, because `top` asks each member.
+    /// Handles the command `activity`, for programs that may not open the console, such as those on other machines.
+    pub(super) fn activity_command(&self, request: &Request, now: Instant) -> HttpResponse {
+        // Only its own clients, because `top` queries each member.
         let addresses = |sessions: Vec<SessionId>| {
             let clients = self.control.clients(move |_| sessions.clone()).into_iter().flatten();
             clients.map(|(session, client)| (session, client.address)).collect()
         };
-        answer_json(self.told_activity(&self.program(asked), &asked.query, now, addresses))
+        json_response(self.api_activity(&self.program_viewer(request), &request.query, now, addresses))
     }
 
-    /// Figures of the last seconds, up to a day.
-    fn told_history(&self, asked: &Request) -> ApiResult {
-        let seconds = parameter(asked, "seconds").map_or(Ok(300), str::parse).ok();
+    /// Metrics of the last seconds, up to a day.
+    fn api_history(&self, request: &Request) -> ApiResult {
+        let seconds = parameter(request, "seconds").map_or(Ok(300), str::parse).ok();
         let seconds = seconds.filter(|seconds| (1..=86400).contains(seconds));
         Ok(object(
             self.telemetry
                 .history
-                .told(seconds.ok_or_else(|| Refusal::bad("seconds must be a number from 1 to 86400"))?),
+                .to_json(seconds.ok_or_else(|| Refusal::bad("seconds must be a number from 1 to 86400"))?),
         ))
     }
 

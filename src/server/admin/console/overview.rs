@@ -23,15 +23,15 @@ const AGE_MAX: Duration = Duration::from_millis(900);
 pub struct Overview(Mutex<Option<(std::time::Instant, Map<String, Value>)>, { level::CONSOLE }>);
 
 impl Console {
-    /// The figures that every page shows.
-    pub(super) fn told_overview(&self, wall: WallMs) -> ApiResult {
+    /// The metrics that every page shows.
+    pub(super) fn api_overview(&self, wall: WallMs) -> ApiResult {
         let kept = &mut *self.overview.0.lock();
         match kept {
-            Some((made, told)) if made.elapsed() < AGE_MAX => Ok(told.clone()),
+            Some((made, fields)) if made.elapsed() < AGE_MAX => Ok(fields.clone()),
             _ => {
-                let told = self.overview(wall)?;
-                *kept = Some((std::time::Instant::now(), told.clone()));
-                Ok(told)
+                let fields = self.overview(wall)?;
+                *kept = Some((std::time::Instant::now(), fields.clone()));
+                Ok(fields)
             }
         }
     }
@@ -73,22 +73,22 @@ impl Console {
         })))
     }
 
-    /// The members of the ensemble, with what they tell of themselves, and the earlier roles of this server.
-    pub(super) fn told_ensemble(&self) -> ApiResult {
+    /// The members of the ensemble, with what they report of themselves, and the earlier roles of this server.
+    pub(super) fn api_ensemble(&self) -> ApiResult {
         let changes = self.telemetry.history.changes().into_iter().map(
             |change| json!({"time": change.at.0, "role": change.role, "leader": change.leader.map(|leader| leader.0)}),
         );
         let elections = self.telemetry.elections.lock().summary;
-        let mut told = object(self.monitor.ensemble_now());
-        told.extend(object(json!({
+        let mut fields = object(self.monitor.ensemble_now());
+        fields.extend(object(json!({
             "elections": {"count": elections.count, "mean_ms": rounded(elections.average()), "max_ms": elections.max},
             "changes": changes.collect::<Vec<_>>(),
         })));
-        Ok(told)
+        Ok(fields)
     }
 
     /// Every key in force, and the place where it is set.
-    pub(super) fn told_configuration(&self) -> ApiResult {
+    pub(super) fn api_configuration(&self) -> ApiResult {
         let keys = machine_defaults::effective(&self.config).into_iter().map(|setting| {
             let place = setting.place.as_ref().map(ToString::to_string);
             json!({"key": setting.key, "value": setting.value, "place": place})

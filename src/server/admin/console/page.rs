@@ -33,12 +33,10 @@ const FILES: [(&str, &str, &str); 20] = [
 const VIEWS: [&str; 7] = ["overview", "tree", "activity", "sessions", "ensemble", "configuration", "events"];
 
 /// The file at that path behind [`CONSOLE`].
-pub(super) fn answer(rest: &str) -> HttpResponse {
+pub(super) fn handle(rest: &str) -> HttpResponse {
     let name = rest.trim_start_matches('/');
     if name.is_empty() {
-        let mut answer = HttpResponse::text(302, "", "");
-        answer.headers.push(("location", format!("{CONSOLE}/overview")));
-        return answer;
+        return HttpResponse::redirect(format!("{CONSOLE}/overview"));
     }
     if VIEWS.contains(&name) {
         return HttpResponse::text(200, "text/html; charset=utf-8", PAGE);

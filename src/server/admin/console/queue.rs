@@ -10,7 +10,7 @@ use super::{ApiResult, Console, Refusal, path_of};
 use crate::admin::commands::object;
 use crate::admin::http::HttpRequest as Request;
 
-/// Clients in an answer.
+/// Clients in a response.
 const CONTENDERS_MAX: usize = 100;
 /// Znodes with more children are no queue.
 const CHILDREN_MAX: usize = 10_000;
@@ -21,7 +21,7 @@ const SHARED: [&str; 3] = ["__READ__", "__rlock__", "read-"];
 /// Bytes of data that may name a client.
 const LABEL_BYTES_MAX: usize = 200;
 
-/// The turn of a client.
+/// A client that holds a lock or waits for it.
 pub(super) struct Contender<'a> {
     number: u32,
     pub(super) is_shared: bool,
@@ -32,38 +32,39 @@ pub(super) struct Contender<'a> {
 
 impl Console {
     /// The clients that hold the lock of this znode or wait for it, in their order. Of an ephemeral znode, its client.
-    pub(super) fn told_queue(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        viewer.check_enough()?;
-        let path = path_of(asked)?;
+    pub(super) fn api_queue(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        viewer.check_enforced_schemes()?;
+        let path = path_of(request)?;
         let tree = self.tree()?;
         let znode = tree.get(path).ok_or_else(|| Refusal(404, format!("{path} does not exist")))?;
-        let mut turns = match self.owner_of(znode) {
+        let mut contenders = match self.owner_of(znode) {
             Some(session) => {
                 let name = path.rsplit('/').next().unwrap_or_default().to_owned();
                 vec![Contender { number: 0, is_shared: false, name, session, znode }]
             }
-            None if viewer.may_read(znode) => self.turns_below(znode),
+            None if viewer.may_read(znode) => self.contenders_below(znode),
             None => Vec::new(),
         };
-        let count = turns.len();
-        let holders = holders(&turns.iter().map(|turn| turn.is_shared).collect::<Vec<_>>());
-        turns.truncate(CONTENDERS_MAX);
-        let sessions: Vec<SessionId> = turns.iter().map(|turn| turn.session).collect();
+        let count = contenders.len();
+        let holders = holders(&contenders.iter().map(|contender| contender.is_shared).collect::<Vec<_>>());
+        contenders.truncate(CONTENDERS_MAX);
+        let sessions: Vec<SessionId> = contenders.iter().map(|contender| contender.session).collect();
         let clients = self.monitor.clients_of(&sessions)?;
-        let told = turns.iter().enumerate().map(|(place, turn)| {
-            let client = clients.get(&turn.session);
-            let label = turn.znode.data().filter(|data| viewer.may_read(turn.znode) && data.len() <= LABEL_BYTES_MAX);
+        let fields = contenders.iter().enumerate().map(|(place, contender)| {
+            let client = clients.get(&contender.session);
+            let label =
+                contender.znode.data().filter(|data| viewer.may_read(contender.znode) && data.len() <= LABEL_BYTES_MAX);
             json!({
-                "name": turn.name,
-                "session": turn.session.to_string(),
-                "since": turn.znode.meta().ctime.0,
+                "name": contender.name,
+                "session": contender.session.to_string(),
+                "since": contender.znode.meta().ctime.0,
                 "holds": place < holders,
                 "address": client.map(|client| &client.address),
                 "server": client.and_then(|client| client.server).map(|server| server.0),
                 "label": label.and_then(|data| std::str::from_utf8(data).ok()).filter(|text| !text.is_empty()),
             })
         });
-        Ok(object(json!({"path": path, "count": count, "turns": told.collect::<Vec<_>>()})))
+        Ok(object(json!({"path": path, "count": count, "turns": fields.collect::<Vec<_>>()})))
     }
 
     fn owner_of(&self, znode: Znode<'_>) -> Option<SessionId> {
@@ -74,28 +75,28 @@ impl Console {
     }
 
     /// The ephemeral sequential children, by number.
-    pub(super) fn turns_below<'a>(&self, znode: Znode<'a>) -> Vec<Contender<'a>> {
+    pub(super) fn contenders_below<'a>(&self, znode: Znode<'a>) -> Vec<Contender<'a>> {
         if znode.child_count() > CHILDREN_MAX {
             return Vec::new();
         }
-        let turn = |child: Znode<'a>| {
+        let contender = |child: Znode<'a>| {
             let name = String::from_utf8_lossy(child.name()).into_owned();
-            let (number, is_shared) = parse_turn(&name)?;
+            let (number, is_shared) = parse_contender(&name)?;
             Some(Contender { number, is_shared, session: self.owner_of(child)?, name, znode: child })
         };
-        let mut turns: Vec<Contender<'a>> = znode.unsorted_children().filter_map(turn).collect();
-        turns.sort_by_key(|turn| turn.number);
-        turns
+        let mut contenders: Vec<Contender<'a>> = znode.unsorted_children().filter_map(contender).collect();
+        contenders.sort_by_key(|contender| contender.number);
+        contenders
     }
 }
 
 /// The number in the name of a sequential znode, and whether its client may share the lock.
-pub(super) fn parse_turn(name: &str) -> Option<(u32, bool)> {
+pub(super) fn parse_contender(name: &str) -> Option<(u32, bool)> {
     let number = name.get(name.len().checked_sub(DIGITS)?..)?.parse().ok()?;
     Some((number, SHARED.iter().any(|part| name.contains(part))))
 }
 
-/// How many of the first clients have their turn: one, or all up to the first that shares the lock with nobody.
+/// How many of the first clients hold the lock: one, or all up to the first that shares the lock with nobody.
 fn holders(shared: &[bool]) -> usize {
     shared.iter().take_while(|is_shared| **is_shared).count().max(1).min(shared.len())
 }

@@ -53,7 +53,7 @@ pub(super) struct PartialCreate {
 
 impl PartialCreate {
     /// Explains the error. `missing` is the text for a parent that does not exist.
-    pub fn explained(&self, missing: &str) -> String {
+    pub fn explain(&self, missing: &str) -> String {
         match self.code {
             Some(code) if code == ErrorCode::NoAuth.code() => {
                 "An ACL does not let you create these znodes. Log in as the super user.".to_owned()
@@ -222,7 +222,7 @@ impl Console {
     pub(super) fn create_all<'a>(
         &self,
         viewer: &Viewer,
-        asked: &Request,
+        request: &Request,
         znodes: impl Iterator<Item = (String, &'a SavedZnode)>,
     ) -> Result<Zxid, PartialCreate> {
         let bytes_max = self.config.max_buffer_bytes as usize;
@@ -243,7 +243,7 @@ impl Console {
                 count += 1;
                 rest.next();
             }
-            match self.control.write(asked.client.ip, viewer.logins(), &multi(body)) {
+            match self.control.write(request.client.ip, viewer.logins(), &multi(body)) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => {
                     created += count;
                     last = reply.zxid;
@@ -255,11 +255,11 @@ impl Console {
     }
 
     /// Raises the counters of sequential names of znodes that were just created, the lowest first. Returns what the
-    /// viewer must be told: what no copy keeps, and each counter that stays too low.
+    /// viewer must know: what no copy keeps, and each counter that stays too low.
     pub(super) fn restore_counters<'a>(
         &self,
         viewer: &Viewer,
-        asked: &Request,
+        request: &Request,
         znodes: impl Iterator<Item = (String, &'a SavedZnode)>,
     ) -> Vec<String> {
         // By path: the counter, and what it lacks after the creation of the children.
@@ -277,7 +277,7 @@ impl Console {
             let why = match budget.checked_sub(missing) {
                 Some(left) => {
                     budget = left;
-                    self.raise_counter(viewer, asked, &path, missing).err()?.explained("It has been deleted.")
+                    self.raise_counter(viewer, request, &path, missing).err()?.explain("It has been deleted.")
                 }
                 None => format!("The console advances counters by at most {FILLERS_MAX} in total."),
             };
@@ -290,7 +290,7 @@ impl Console {
     fn raise_counter(
         &self,
         viewer: &Viewer,
-        asked: &Request,
+        request: &Request,
         parent: &str,
         mut missing: u32,
     ) -> Result<(), PartialCreate> {
@@ -303,7 +303,7 @@ impl Console {
         let pairs_max = (bytes_max / pair.len()).max(1) as u32;
         while missing > 0 {
             let pairs = missing.min(pairs_max);
-            match self.control.write(asked.client.ip, viewer.logins(), &multi(pair.repeat(pairs as usize))) {
+            match self.control.write(request.client.ip, viewer.logins(), &multi(pair.repeat(pairs as usize))) {
                 Ok(reply) if reply.err == ErrorCode::Ok.code() => missing -= pairs,
                 failed => return Err(PartialCreate { code: failed.ok().map(|reply| reply.err), created: 0 }),
             }
@@ -313,15 +313,15 @@ impl Console {
 
     /// Copies a znode with all below it to the path `to`, or moves it there. If one request is enough, clients see all
     /// of it or nothing. Otherwise the copy is made first, and the original is deleted only if nobody has changed it.
-    pub(super) fn transplant(
+    pub(super) fn copy_or_move(
         &self,
         viewer: &Viewer,
-        asked: &Request,
+        request: &Request,
         path: &str,
         tree: &Tree,
         moves: bool,
     ) -> ApiResult {
-        let to = parameter(asked, "to").unwrap_or_default();
+        let to = parameter(request, "to").unwrap_or_default();
         check_destination(tree, path, to, moves)?;
         let copy = read_subtree(viewer, path, znodes::find(tree, path)?)?;
         copy.check(path, moves)?;
@@ -344,30 +344,20 @@ impl Console {
         if deletes.bytes() > bytes_max {
             return Err(too_large(path));
         }
-        let changed = |code| code == ErrorCode::BadVersion.code() || code == ErrorCode::NotEmpty.code();
+
         let created = || znodes.iter().map(|(below, (saved, _))| (format!("{to}{below}"), saved));
         let zxid = if whole.bytes() <= bytes_max {
-            match self.control.write(asked.client.ip, viewer.logins(), &whole) {
-                Ok(reply) if reply.err == ErrorCode::Ok.code() => reply.zxid,
-                Ok(reply) if changed(reply.err) => {
-                    let why = format!("Another client has just changed {path}. Nothing has moved. Try again.");
-                    return Err(Refusal(409, why));
-                }
-                failed => {
-                    let failed = PartialCreate { code: failed.ok().map(|reply| reply.err), created: 0 };
-                    return Err(Refusal(409, failed.explained(&missing)));
-                }
-            }
+            self.write_atomically(viewer, request, &whole, path, &missing)?
         } else {
-            let copied = self.create_all(viewer, asked, created()).map_err(|failed| {
-                let why = failed.explained(&missing);
+            let copied = self.create_all(viewer, request, created()).map_err(|failed| {
+                let why = failed.explain(&missing);
                 Refusal(409, format!("{why} {} of {} znodes were copied to {to}.", failed.created, znodes.len()))
             })?;
-            match moves.then(|| self.control.write(asked.client.ip, viewer.logins(), &deletes)) {
+            match moves.then(|| self.control.write(request.client.ip, viewer.logins(), &deletes)) {
                 None => copied,
                 Some(Ok(reply)) if reply.err == ErrorCode::Ok.code() => reply.zxid,
                 Some(_) => {
-                    let notes = self.restore_counters(viewer, asked, created()).join(" ");
+                    let notes = self.restore_counters(viewer, request, created()).join(" ");
                     let why = format!(
                         "{to} is complete, but {path} was not deleted: another client has changed it, or its ACL does \
                          not let you. {notes}"
@@ -376,16 +366,36 @@ impl Console {
                 }
             }
         };
-        let notes = self.restore_counters(viewer, asked, created());
+        let notes = self.restore_counters(viewer, request, created());
         let zxid = zxid.to_string();
         let count = znodes.len();
         Ok(object(json!({"path": to, "zxid": zxid, "znodes": count, "ephemerals": ephemerals, "notes": notes})))
     }
 
+    /// Sends the multi that copies or moves `path`. `missing` is the text for a parent that does not exist.
+    fn write_atomically(
+        &self,
+        viewer: &Viewer,
+        request: &Request,
+        multi: &Write,
+        path: &str,
+        missing: &str,
+    ) -> Result<Zxid, Refusal> {
+        let is_conflict = |code| code == ErrorCode::BadVersion.code() || code == ErrorCode::NotEmpty.code();
+        let why = match self.control.write(request.client.ip, viewer.logins(), multi) {
+            Ok(reply) if reply.err == ErrorCode::Ok.code() => return Ok(reply.zxid),
+            Ok(reply) if is_conflict(reply.err) => {
+                format!("Another client has just changed {path}. Nothing has moved. Try again.")
+            }
+            failed => PartialCreate { code: failed.ok().map(|reply| reply.err), created: 0 }.explain(missing),
+        };
+        Err(Refusal(409, why))
+    }
+
     /// A subtree as a file for `ringkeeper-cli import`.
-    pub(super) fn export(&self, viewer: &Viewer, asked: &Request) -> Result<HttpResponse, Refusal> {
-        viewer.check_enough()?;
-        let path = path_of(asked)?;
+    pub(super) fn export(&self, viewer: &Viewer, request: &Request) -> Result<HttpResponse, Refusal> {
+        viewer.check_enforced_schemes()?;
+        let path = path_of(request)?;
         let tree = self.tree()?;
         let mut text = json_lines::head(path);
         let mut count = 0;

@@ -28,7 +28,7 @@ struct Token {
 
 impl Tokens {
     /// Makes a token that only these identities can use, once, for a change of this znode.
-    pub fn give(&self, ids: &[Id], path: &str) -> io::Result<String> {
+    pub fn issue(&self, ids: &[Id], path: &str) -> io::Result<String> {
         let mut random = [0; TOKEN_BYTES];
         std::fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
         let text = format!("{:032x}", u128::from_le_bytes(random));
@@ -42,7 +42,7 @@ impl Tokens {
     }
 
     /// Uses a token up. False if it does not allow this change.
-    pub fn take(&self, text: &str, ids: &[Id], path: &str) -> bool {
+    pub fn redeem(&self, text: &str, ids: &[Id], path: &str) -> bool {
         let mut tokens = self.0.lock();
         let place = tokens.iter().position(|token| token.text == text);
         let token = place.and_then(|place| tokens.remove(place));
@@ -61,18 +61,18 @@ mod tests {
         let ops = [Id::new("digest", "ops:x")];
         let app = [Id::new("digest", "app:x")];
         let tokens = Tokens::default();
-        let give = || tokens.give(&ops, "/a").unwrap();
-        assert!(!tokens.take("", &ops, "/a"));
-        assert!(!tokens.take(&give(), &app, "/a"));
-        assert!(!tokens.take(&give(), &ops, "/b"));
-        let token = give();
-        assert!(tokens.take(&token, &ops, "/a") && !tokens.take(&token, &ops, "/a"));
+        let issue = || tokens.issue(&ops, "/a").unwrap();
+        assert!(!tokens.redeem("", &ops, "/a"));
+        assert!(!tokens.redeem(&issue(), &app, "/a"));
+        assert!(!tokens.redeem(&issue(), &ops, "/b"));
+        let token = issue();
+        assert!(tokens.redeem(&token, &ops, "/a") && !tokens.redeem(&token, &ops, "/a"));
     }
 
     #[test]
     fn the_oldest_token_makes_room() {
         let tokens = Tokens::default();
-        let given: Vec<String> = (0..=TOKENS_MAX).map(|_| tokens.give(&[], "/").unwrap()).collect();
-        assert!(!tokens.take(&given[0], &[], "/") && tokens.take(&given[1], &[], "/"));
+        let issued: Vec<String> = (0..=TOKENS_MAX).map(|_| tokens.issue(&[], "/").unwrap()).collect();
+        assert!(!tokens.redeem(&issued[0], &[], "/") && tokens.redeem(&issued[1], &[], "/"));
     }
 }

@@ -16,13 +16,13 @@ use crate::telemetry::activity::{Write, is_below, read_transaction};
 
 /// After this time, the search opens no further file.
 const SEARCH_TIME: Duration = Duration::from_millis(1500);
-/// Changes in an answer.
+/// Changes in a response.
 const FOUND_MAX: usize = 50;
 
 impl Console {
     /// The last changes of a znode and of all below it, the newest first.
-    pub(super) fn told_past(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        let path = path_of(asked)?;
+    pub(super) fn api_past(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        let path = path_of(request)?;
         let tree = self.tree()?;
         viewer.check_known(&tree, path)?;
         let mut found = Vec::new();
@@ -57,7 +57,7 @@ impl Console {
                     first = writes.first().map(|write| write.time);
                 }
                 writes.retain(|write| !write.path.is_empty() && is_below(&write.path, path));
-                // Otherwise the answer would confirm a name that an ACL has hidden.
+                // Otherwise the response would confirm a name that an ACL has hidden.
                 writes.retain(|write| viewer.visible_at(&tree, path, Some(write.zxid)) == path);
                 of_file.extend(writes);
                 of_file.drain(..of_file.len().saturating_sub(FOUND_MAX));

@@ -18,7 +18,7 @@ use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
 
 /// Bytes of data that a page shows. A download has all of them.
 const SHOWN_BYTES: usize = 64 << 10;
-/// A search ends after this time, and the answer says so.
+/// A search ends after this time, and the response says so.
 const SEARCH_TIME: Duration = Duration::from_millis(1500);
 /// A search also ends after this number of finds.
 const FOUND_MAX: usize = 200;
@@ -50,10 +50,10 @@ enum SearchTarget {
 }
 
 impl SearchTarget {
-    fn of(asked: &Request) -> Result<SearchTarget, Refusal> {
-        let text = parameter(asked, "text").filter(|text| !text.is_empty());
+    fn of(request: &Request) -> Result<SearchTarget, Refusal> {
+        let text = parameter(request, "text").filter(|text| !text.is_empty());
         let text = text.ok_or_else(|| Refusal::bad("text is missing"))?;
-        match parameter(asked, "in") {
+        match parameter(request, "in") {
             None | Some("names") => Ok(SearchTarget::Names(SearchPattern::new(text))),
             Some("data") => Ok(SearchTarget::Data(Needle::new(text))),
             Some(_) => Err(Refusal::bad("in must be names or data")),
@@ -112,7 +112,7 @@ pub(super) fn find<'a>(tree: &'a Tree, path: &str) -> Result<Znode<'a>, Refusal>
     tree.get(path).ok_or_else(|| Refusal(404, format!("{path} does not exist")))
 }
 
-pub(super) fn may_not(path: &str) -> Refusal {
+pub(super) fn read_denied(path: &str) -> Refusal {
     Refusal(403, format!("The ACL of {path} does not let you read it"))
 }
 
@@ -132,9 +132,9 @@ pub(super) fn file(
 
 impl Console {
     /// A znode with its data, `Stat` and ACL.
-    pub(super) fn told_znode(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        viewer.check_enough()?;
-        let path = path_of(asked)?;
+    pub(super) fn api_znode(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        viewer.check_enforced_schemes()?;
+        let path = path_of(request)?;
         let tree = self.tree()?;
         let znode = find(&tree, path)?;
         let stat = znode.stat();
@@ -142,7 +142,7 @@ impl Console {
         let may_read = viewer.may_read(znode);
         let data = znode.data().unwrap_or_default();
         let hex = |zxid: i64| Zxid(zxid).to_string();
-        let mut told = object(json!({
+        let mut fields = object(json!({
             "path": path,
             "zxid": tree.zxid().to_string(),
             "may_read": may_read,
@@ -163,53 +163,53 @@ impl Console {
             "below": znode.descendant_count(),
         }));
         if let OwnerKind::Ttl(ms) = meta.owner.kind(self.types()) {
-            told.insert("ttl_ms".into(), json!(ms));
+            fields.insert("ttl_ms".into(), json!(ms));
         }
         let may_change = self.may_change(viewer, &tree, path);
         if let Some(may_change) = may_change {
-            told.insert("may_change".into(), json!(may_change));
+            fields.insert("may_change".into(), json!(may_change));
         }
         // As for a client, the `Stat` needs the permission to read. A change needs its versions.
         if !may_read && may_change != Some(true) {
-            told.retain(|key, _| !["type", "below", "ttl_ms"].contains(&key.as_str()));
-            told.insert("stat".into(), json!({}));
+            fields.retain(|key, _| !["type", "below", "ttl_ms"].contains(&key.as_str()));
+            fields.insert("stat".into(), json!({}));
         }
         if may_read {
             let open = [Acl { perms: perms::ALL, id: Id::new("world", "anyone") }];
-            told.insert("acl".into(), znode.acl().entries().unwrap_or(&open).iter().map(acl_entry).collect());
-            told.insert("data_is_null".into(), json!(znode.data().is_none()));
-            told.insert("data".into(), json!(STANDARD.encode(&data[..data.len().min(SHOWN_BYTES)])));
+            fields.insert("acl".into(), znode.acl().entries().unwrap_or(&open).iter().map(acl_entry).collect());
+            fields.insert("data_is_null".into(), json!(znode.data().is_none()));
+            fields.insert("data".into(), json!(STANDARD.encode(&data[..data.len().min(SHOWN_BYTES)])));
         }
         for (name, key) in [("zookeeper_limits", "quota"), ("zookeeper_stats", "usage")] {
             let place = format!("/zookeeper/quota{}/{name}", path.trim_end_matches('/'));
             if let Some(text) = tree.get(&place).filter(|znode| viewer.may_read(*znode)).and_then(Znode::data) {
-                told.insert(key.into(), json!(String::from_utf8_lossy(text)));
+                fields.insert(key.into(), json!(String::from_utf8_lossy(text)));
             }
         }
-        Ok(told)
+        Ok(fields)
     }
 
     /// The data alone, as a file.
-    pub(super) fn download(&self, viewer: &Viewer, asked: &Request) -> Result<HttpResponse, Refusal> {
-        viewer.check_enough()?;
-        let path = path_of(asked)?;
+    pub(super) fn download(&self, viewer: &Viewer, request: &Request) -> Result<HttpResponse, Refusal> {
+        viewer.check_enforced_schemes()?;
+        let path = path_of(request)?;
         let tree = self.tree()?;
         let znode = find(&tree, path)?;
         if !viewer.may_read(znode) {
-            return Err(may_not(path));
+            return Err(read_denied(path));
         }
         Ok(file("application/octet-stream", path, "", znode.data().unwrap_or_default().to_vec()))
     }
 
     /// Znodes below `path` that have `text` in their names or paths, or with `in=data` in their data.
-    pub(super) fn told_search(&self, viewer: &Viewer, asked: &Request) -> ApiResult {
-        viewer.check_enough()?;
-        let below = path_of(asked)?;
-        let target = SearchTarget::of(asked)?;
+    pub(super) fn api_search(&self, viewer: &Viewer, request: &Request) -> ApiResult {
+        viewer.check_enforced_schemes()?;
+        let below = path_of(request)?;
+        let target = SearchTarget::of(request)?;
         let tree = self.tree()?;
         let start = find(&tree, below)?;
         if !viewer.may_read(start) {
-            return Err(may_not(below));
+            return Err(read_denied(below));
         }
         let began = Timer::now();
         let mut path = below.trim_end_matches('/').to_owned();
@@ -275,7 +275,7 @@ impl Console {
         }
     }
 
-    /// The figures of a znode in a list. They are part of its `Stat`, which needs the permission to read.
+    /// The metrics of a znode in a list. They are part of its `Stat`, which needs the permission to read.
     pub(super) fn row(&self, viewer: &Viewer, name: &str, znode: Znode<'_>) -> Value {
         if !viewer.may_read(znode) {
             return json!({ "name": name });

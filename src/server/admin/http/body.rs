@@ -21,7 +21,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Pieces of an upload that wait to be read. The client sends no more until there is room.
 const PIECES_MAX: usize = 4;
 
-/// The body of an answer.
+/// The body of a response.
 pub enum Body {
     /// In memory.
     Text(Bytes),
@@ -136,7 +136,7 @@ pub fn upload() -> (UploadSender, Upload) {
 
 impl UploadSender {
     /// Sends the whole body. If the client sends nothing for `idle`, the upload fails.
-    pub async fn bring(self, mut body: Incoming, idle: Duration) {
+    pub async fn forward(self, mut body: Incoming, idle: Duration) {
         loop {
             let piece = match timeout(idle, body.frame()).await {
                 Err(_) => Err(io::ErrorKind::TimedOut.into()),

@@ -22,14 +22,14 @@ use crate::config::AdminTls;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 
 /// A stream with or without TLS.
-enum Stream {
+enum Transport {
     Plain(TcpStream),
     Secured(Box<TlsStream<TcpStream>>),
 }
 
 /// A connection whose writes fail if the client takes nothing for `idle`.
 pub struct Connection {
-    stream: Stream,
+    stream: Transport,
     idle: Duration,
     /// A timer that runs while a write waits for room, and ends after `idle`.
     stuck: Option<Pin<Box<Sleep>>>,
@@ -38,11 +38,11 @@ pub struct Connection {
 impl Connection {
     /// Without TLS.
     pub fn plain(stream: TcpStream, idle: Duration) -> Connection {
-        Connection { stream: Stream::Plain(stream), idle, stuck: None }
+        Connection { stream: Transport::Plain(stream), idle, stuck: None }
     }
 
     /// Finds out whether the client uses TLS, and does the handshake. An error says why the client is not served.
-    pub async fn welcome(stream: TcpStream, idle: Duration, tls: &AdminTls) -> Result<Connection, String> {
+    pub async fn negotiate(stream: TcpStream, idle: Duration, tls: &AdminTls) -> Result<Connection, String> {
         let limit = idle.min(HANDSHAKE_MAX);
         let opened = timeout(limit, handshake(stream, tls)).await;
         let stream = opened.unwrap_or_else(|_| Err(format!("it took longer than {limit:?}")))?;
@@ -51,19 +51,19 @@ impl Connection {
 
     /// Whether the connection uses TLS.
     pub fn is_secured(&self) -> bool {
-        matches!(self.stream, Stream::Secured(_))
+        matches!(self.stream, Transport::Secured(_))
     }
 
     /// The client's certificate, followed by those of the issuers. Empty if the client has sent none.
     pub fn certificates(&self) -> Arc<[CertificateDer<'static>]> {
         match &self.stream {
-            Stream::Plain(_) => Arc::default(),
-            Stream::Secured(stream) => stream.get_ref().1.peer_certificates().unwrap_or_default().into(),
+            Transport::Plain(_) => Arc::default(),
+            Transport::Secured(stream) => stream.get_ref().1.peer_certificates().unwrap_or_default().into(),
         }
     }
 }
 
-async fn handshake(stream: TcpStream, tls: &AdminTls) -> Result<Stream, String> {
+async fn handshake(stream: TcpStream, tls: &AdminTls) -> Result<Transport, String> {
     let mut first = [0];
     match stream.peek(&mut first).await {
         Ok(0) => return Err("it closed the connection without sending anything".to_owned()),
@@ -72,7 +72,7 @@ async fn handshake(stream: TcpStream, tls: &AdminTls) -> Result<Stream, String> 
     }
     if first[0] != HANDSHAKE_CONTENT_TYPE {
         return if tls.accepts_plain {
-            Ok(Stream::Plain(stream))
+            Ok(Transport::Plain(stream))
         } else {
             Err("it does not speak TLS, and admin.forceHttps is true".to_owned())
         };
@@ -87,7 +87,7 @@ async fn handshake(stream: TcpStream, tls: &AdminTls) -> Result<Stream, String> 
     if let Some(shown) = stream.get_ref().1.peer_certificates() {
         context.verify_chain(shown).map_err(|error| trust::explain(&error))?;
     }
-    Ok(Stream::Secured(Box::new(stream)))
+    Ok(Transport::Secured(Box::new(stream)))
 }
 
 /// Reloads the certificates for new connections when their files are replaced. Never ends.
@@ -110,8 +110,8 @@ pub async fn reload_stores(tls: AdminTls) {
 impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
-            Stream::Secured(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Transport::Plain(stream) => Pin::new(stream).poll_read(cx, buffer),
+            Transport::Secured(stream) => Pin::new(stream).poll_read(cx, buffer),
         }
     }
 }
@@ -119,24 +119,24 @@ impl AsyncRead for Connection {
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let written = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
-            Stream::Secured(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Transport::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Transport::Secured(stream) => Pin::new(stream).poll_write(cx, bytes),
         };
         self.unless_stuck(cx, written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let flushed = match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
-            Stream::Secured(stream) => Pin::new(stream).poll_flush(cx),
+            Transport::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            Transport::Secured(stream) => Pin::new(stream).poll_flush(cx),
         };
         self.unless_stuck(cx, flushed)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.stream {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
-            Stream::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
+            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            Transport::Secured(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 }

@@ -9,9 +9,9 @@ use tokio::sync::{Notify, Semaphore};
 
 pub(super) struct ConnectionLimits {
     /// A permit for each further connection.
-    pub places: Arc<Semaphore>,
-    /// A permit for each further answer of the console.
-    pub console_answers: Arc<Semaphore>,
+    pub connection_permits: Arc<Semaphore>,
+    /// A permit for each further response of the console.
+    pub console_permits: Arc<Semaphore>,
     /// Connections without a request, oldest first. Those that have sent one since are removed later.
     silent: Mutex<VecDeque<Weak<AwaitingRequest>>>,
 }
@@ -25,27 +25,27 @@ pub(super) struct AwaitingRequest {
 }
 
 impl ConnectionLimits {
-    pub fn new(connections_max: usize, console_answers_max: usize) -> ConnectionLimits {
+    pub fn new(connections_max: usize, console_requests_max: usize) -> ConnectionLimits {
         ConnectionLimits {
-            places: Arc::new(Semaphore::new(connections_max)),
-            console_answers: Arc::new(Semaphore::new(console_answers_max)),
+            connection_permits: Arc::new(Semaphore::new(connections_max)),
+            console_permits: Arc::new(Semaphore::new(console_requests_max)),
             silent: Mutex::default(),
         }
     }
 
     /// Adds a connection. The list has no more entries than there are connections.
     pub fn add(&self) -> Arc<AwaitingRequest> {
-        let silence = Arc::new(AwaitingRequest::default());
+        let awaiting = Arc::new(AwaitingRequest::default());
         let mut silent = self.silent.lock();
         silent.retain(|other| other.upgrade().is_some_and(|other| !other.is_over.load(Relaxed)));
-        silent.push_back(Arc::downgrade(&silence));
-        silence
+        silent.push_back(Arc::downgrade(&awaiting));
+        awaiting
     }
 
     /// If there is no place for another connection, closes the oldest one that has not sent a request. Health checks
     /// and scrapers then do not wait behind forgotten connections.
-    pub fn make_place(&self) {
-        if self.places.available_permits() > 0 {
+    pub fn make_room(&self) {
+        if self.connection_permits.available_permits() > 0 {
             return;
         }
         let mut silent = self.silent.lock();

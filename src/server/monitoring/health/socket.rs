@@ -20,15 +20,15 @@ use crate::process::limits::ACCEPT_PAUSE;
 
 /// How long each side waits for the other.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
-/// Questions that are answered at the same time. A busy shard delays the answer to `ready`, but not that to `live`.
-const ANSWERS_MAX: usize = 8;
-/// Bytes that are read of a question.
+/// Checks that are done at the same time. A busy shard delays the response to `ready`, but not that to `live`.
+const CONCURRENT_CHECKS_MAX: usize = 8;
+/// Bytes that are read of a request.
 const REQUEST_BYTES_MAX: u64 = 16;
-/// Bytes that are read of an answer.
+/// Bytes that are read of a response.
 const RESPONSE_BYTES_MAX: u64 = 1024;
-/// How an answer begins if the check passes.
+/// How a response begins if the check passes.
 const YES: &str = "yes ";
-/// How an answer begins if the check fails.
+/// How a response begins if the check fails.
 const NO: &str = "no ";
 
 fn name(data_dir: &Path) -> io::Result<SocketAddr> {
@@ -41,10 +41,10 @@ pub fn is_served(data_dir: &Path) -> bool {
     name(data_dir).and_then(|name| UnixStream::connect_addr(&name)).is_ok()
 }
 
-/// Answers health checks until the process ends. This process must have locked the data directory.
+/// Handles health checks until the process ends. This process must have locked the data directory.
 pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
     let listener = UnixListener::bind_addr(&name(data_dir)?)?;
-    let answers = Arc::new(());
+    let running_checks = Arc::new(());
     let work = move || {
         loop {
             let Ok((stream, _)) = listener.accept() else {
@@ -52,13 +52,13 @@ pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
                 continue;
             };
             let monitor = Arc::clone(&monitor);
-            let running = Arc::clone(&answers);
+            let running = Arc::clone(&running_checks);
             let work = move || {
                 // The client may have given up.
-                let _ = answer(stream, &monitor);
+                let _ = handle(stream, &monitor);
                 drop(running);
             };
-            if Arc::strong_count(&answers) > ANSWERS_MAX {
+            if Arc::strong_count(&running_checks) > CONCURRENT_CHECKS_MAX {
                 work();
             } else if let Err(error) = thread::Builder::new().name("health".to_owned()).spawn(work) {
                 tracing::warn!("Could not reply to a health check: {error}");
@@ -68,21 +68,21 @@ pub fn serve(data_dir: &Path, monitor: Arc<Monitor>) -> io::Result<()> {
     thread::Builder::new().name("health".to_owned()).spawn(work).map(drop)
 }
 
-fn answer(mut stream: UnixStream, monitor: &Monitor) -> io::Result<()> {
+fn handle(mut stream: UnixStream, monitor: &Monitor) -> io::Result<()> {
     stream.set_read_timeout(Some(IO_TIMEOUT))?;
     stream.set_write_timeout(Some(IO_TIMEOUT))?;
-    let mut question = String::new();
-    (&stream).take(REQUEST_BYTES_MAX).read_to_string(&mut question)?;
-    let Some(probe) = Probe::named(&question) else { return Ok(()) };
-    let answer = monitor.health(probe).map_or_else(|reason| NO.to_owned() + &reason, |line| YES.to_owned() + &line);
-    stream.write_all(answer.as_bytes())
+    let mut request = String::new();
+    (&stream).take(REQUEST_BYTES_MAX).read_to_string(&mut request)?;
+    let Some(probe) = Probe::named(&request) else { return Ok(()) };
+    let response = monitor.health(probe).map_or_else(|reason| NO.to_owned() + &reason, |line| YES.to_owned() + &line);
+    stream.write_all(response.as_bytes())
 }
 
 /// Checks the server that uses this data directory. Returns its state, or the reason for the failure.
 pub fn check(data_dir: &Path, probe: Probe) -> Result<String, String> {
     let not_running = |_| format!("no server uses {}", data_dir.display());
     let mut stream = name(data_dir).and_then(|name| UnixStream::connect_addr(&name)).map_err(not_running)?;
-    // While no server runs, any user can take the name. So the answer must come from root, from the user of this
+    // While no server runs, any user can take the name. So the response must come from root, from the user of this
     // process, or from the owner of the directory that the server has made in the data directory.
     let user = socket_peercred(&stream).map_err(|error| error.to_string())?.uid.as_raw();
     let owner = fs::metadata(data_dir.join(VERSION_DIR)).map(|dir| dir.uid()).ok();

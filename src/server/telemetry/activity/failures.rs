@@ -11,7 +11,7 @@ use super::{PAIRS_MAX, Query, ROWS_MAX, is_below, rate};
 
 /// The failed writes of a second or a minute.
 #[derive(Clone, Default)]
-pub(super) struct Failures(BTreeMap<Key, Count>);
+pub(super) struct Failures(BTreeMap<Key, FailureCount>);
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
@@ -22,14 +22,14 @@ struct Key {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Count {
+struct FailureCount {
     writes: f64,
     /// One of the sessions that have sent them.
     session: SessionId,
 }
 
-impl Count {
-    fn add(&mut self, other: Count) {
+impl FailureCount {
+    fn add(&mut self, other: FailureCount) {
         if other.writes >= self.writes {
             self.session = other.session;
         }
@@ -43,7 +43,7 @@ impl Failures {
         for sample in samples {
             let key = Key { path: sample.path.to_string(), is_sum: false, code: sample.code };
             let writes = *count as f64 / samples.len() as f64;
-            self.0.entry(key).or_default().add(Count { writes, session: sample.session });
+            self.0.entry(key).or_default().add(FailureCount { writes, session: sample.session });
         }
     }
 
@@ -57,7 +57,7 @@ impl Failures {
     pub(super) fn shrink(&mut self) {
         while self.0.len() > PAIRS_MAX {
             let rows = self.0.iter().filter(|(key, _)| !key.is_sum || key.path != "/");
-            let mut rarest: Vec<(Key, Count)> = rows.map(|(key, count)| (key.clone(), *count)).collect();
+            let mut rarest: Vec<(Key, FailureCount)> = rows.map(|(key, count)| (key.clone(), *count)).collect();
             if rarest.is_empty() {
                 return;
             }
@@ -75,9 +75,9 @@ impl Failures {
         }
     }
 
-    /// The rows of an answer. `visible` gives the part of a path that the viewer may see.
-    pub(super) fn told(&self, query: &Query, seconds: usize, visible: impl Fn(&str) -> String) -> Value {
-        let mut rows: BTreeMap<(String, i32), Count> = BTreeMap::new();
+    /// The rows of a response. `visible` gives the part of a path that the viewer may see.
+    pub(super) fn to_json(&self, query: &Query, seconds: usize, visible: impl Fn(&str) -> String) -> Value {
+        let mut rows: BTreeMap<(String, i32), FailureCount> = BTreeMap::new();
         for (Key { path, is_sum, code }, count) in &self.0 {
             if is_below(path, &query.path) && query.session.is_none_or(|wanted| wanted == count.session) {
                 let shown = visible(path);
@@ -87,7 +87,7 @@ impl Failures {
         }
         let mut rows: Vec<_> = rows.into_iter().collect();
         rows.sort_by(|a, b| b.1.writes.total_cmp(&a.1.writes));
-        let row = |((path, code), Count { writes, session }): ((String, i32), Count)| json!({"path": path, "code": code, "writes_per_second": rate(writes, seconds), "session": session.to_string()});
+        let row = |((path, code), FailureCount { writes, session }): ((String, i32), FailureCount)| json!({"path": path, "code": code, "writes_per_second": rate(writes, seconds), "session": session.to_string()});
         rows.into_iter().take(ROWS_MAX).map(row).collect()
     }
 }
@@ -117,7 +117,7 @@ mod tests {
         failures.shrink();
         assert!(failures.0.len() <= PAIRS_MAX);
         assert_eq!(failures.0.values().map(|count| count.writes).sum::<f64>(), 2.0 * 1052.0);
-        let rows = failures.told(&Query::read(&[]).expect("all are optional"), 1, str::to_owned);
+        let rows = failures.to_json(&Query::read(&[]).expect("all are optional"), 1, str::to_owned);
         assert_eq!(rows[0]["path"], "/blocks/*");
         assert_eq!(rows[1], json!({"path": "/lock", "code": -110, "writes_per_second": 100.0, "session": "0x7"}));
     }

@@ -16,7 +16,7 @@ use crate::telemetry::VERSION;
 /// Events of each file that wait for the disk. Further ones are only counted.
 const UNWRITTEN_MAX: usize = 8192;
 /// Events of each file that are offered to the other members. Older ones are not sent.
-const NEWS_MAX: usize = 64;
+const OUTBOX_MAX: usize = 64;
 /// Shortest time between two events about one limit that delays requests.
 const WAITS_INTERVAL_MS: i64 = 60_000;
 const WAITS: [&str; 2] =
@@ -25,7 +25,7 @@ const WAITS: [&str; 2] =
 const NOT_SERVING: &str = "This server serves no clients.";
 const HAS_LEFT: &str = " is not connected.";
 
-/// The notes since the last call of [`Recorder::take_in`].
+/// The notes since the last call of [`Recorder::process`].
 #[derive(Default)]
 pub struct Inbox {
     /// Each list with the wall clock's time at the instant 0.
@@ -53,9 +53,9 @@ pub struct Recorder {
     /// For each of [`WAITS`]: its counter, and the time of its last event.
     waits: [(u64, i64); 2],
     unwritten: [Vec<Event>; 2],
-    news: [VecDeque<Event>; 2],
+    outbox: [VecDeque<Event>; 2],
     /// How long an event is offered: a notice needs up to two ticks to reach every member.
-    news_ms: i64,
+    offer_ms: i64,
     /// When the server last had no leader, so that nobody got its events.
     isolated_at: i64,
     /// The events in the last notice of each member.
@@ -64,7 +64,7 @@ pub struct Recorder {
 
 impl Recorder {
     pub fn new(me: Option<i64>, tick: Duration) -> Recorder {
-        Recorder { me, news_ms: 2000 + 2 * tick.as_millis() as i64, ..Recorder::default() }
+        Recorder { me, offer_ms: 2000 + 2 * tick.as_millis() as i64, ..Recorder::default() }
     }
 
     /// Records the start. `earlier` has the last events of earlier runs.
@@ -83,7 +83,7 @@ impl Recorder {
         self.add(Event { text, ..Event::new(time, Kind::Start) });
     }
 
-    pub fn take_in(&mut self, now: i64, Inbox { clients, dropped, flushes, stalls, mut events, .. }: Inbox) {
+    pub fn process(&mut self, now: i64, Inbox { clients, dropped, flushes, stalls, mut events, .. }: Inbox) {
         let is_stopping = events.iter().any(|event| event.kind == Kind::Stop);
         events.sort_by_key(|event| event.time);
         for event in events {
@@ -170,14 +170,14 @@ impl Recorder {
     }
 
     /// The newest events that fit into so many bytes, in the order of time. Incidents have priority.
-    pub fn news(&mut self, now: i64, serves: bool, mut bytes_left: usize) -> Vec<Event> {
+    pub fn events_to_send(&mut self, now: i64, serves: bool, mut bytes_left: usize) -> Vec<Event> {
         if !serves {
             self.isolated_at = now;
         }
         let mut chosen = Vec::new();
-        for news in &mut self.news {
-            news.retain(|event| now - event.time.max(self.isolated_at) < self.news_ms);
-            for event in news.iter().rev() {
+        for outbox in &mut self.outbox {
+            outbox.retain(|event| now - event.time.max(self.isolated_at) < self.offer_ms);
+            for event in outbox.iter().rev() {
                 let bytes = serde_json::to_vec(event).map_or(usize::MAX, |json| json.len() + 1);
                 if bytes <= bytes_left {
                     bytes_left -= bytes;
@@ -236,10 +236,10 @@ impl Recorder {
         }
         let mut event = Event { server: self.me, ..clients::event(zero, noted) };
         // Each member records the end of a session, so only the one that knows the client sends it.
-        let is_news = self.clients.complete(&mut event) == Some(self.me) || noted.client.is_some();
+        let is_shared = self.clients.complete(&mut event) == Some(self.me) || noted.client.is_some();
         self.clients.learn(&event);
         if let Some(routine) = admitted {
-            self.keep(Event { routine, ..event }, is_news);
+            self.keep(Event { routine, ..event }, is_shared);
         }
     }
 
@@ -249,13 +249,13 @@ impl Recorder {
         }
     }
 
-    fn keep(&mut self, event: Event, is_news: bool) {
+    fn keep(&mut self, event: Event, is_shared: bool) {
         self.seq += 1;
         let event = Event { server: self.me, seq: self.seq, ..event };
-        if is_news && self.me.is_some() {
-            let news = &mut self.news[usize::from(event.routine)];
-            news.drain(..(news.len() + 1).saturating_sub(NEWS_MAX));
-            news.push_back(event.clone());
+        if is_shared && self.me.is_some() {
+            let outbox = &mut self.outbox[usize::from(event.routine)];
+            outbox.drain(..(outbox.len() + 1).saturating_sub(OUTBOX_MAX));
+            outbox.push_back(event.clone());
         }
         self.store(event);
     }

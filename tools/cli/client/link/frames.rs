@@ -101,7 +101,7 @@ impl Link {
             match frame::next(&mut self.received, self.options.frame_bytes_max) {
                 frame::Next::Need(_) => return Ok(()),
                 frame::Next::BadLength(len) => {
-                    return Err(Lost::Connection(format!("Packet len {len} is out of range!{}", speaker(len))));
+                    return Err(Lost::Connection(format!("Packet len {len} is out of range!{}", protocol_hint(len))));
                 }
                 frame::Next::Frame(payload) if matches!(self.phase, Phase::Opening { .. }) => {
                     self.on_connected(&payload)?;
@@ -121,7 +121,7 @@ impl Link {
             XID_PING => Ok(()),
             XID_AUTH if header.err == code::AUTH_FAILED => {
                 self.shared.set_state(State::AuthFailed);
-                self.tell(KeeperState::AuthFailed);
+                self.notify(KeeperState::AuthFailed);
                 self.phase = Phase::Over;
                 Ok(())
             }
@@ -160,7 +160,7 @@ impl Link {
         };
         if pending.xid != header.xid {
             let why = format!("Xid out of order. Got Xid {} expected Xid {}", header.xid, pending.xid);
-            answer(pending, Err(code::CONNECTION_LOSS));
+            deliver(pending, Err(code::CONNECTION_LOSS));
             return Err(Lost::Connection(why));
         }
         if header.zxid.0 > 0 {
@@ -202,12 +202,12 @@ impl Link {
             }
             None => reply,
         };
-        answer(pending, reply);
+        deliver(pending, reply);
     }
 }
 
 /// What a server speaks whose first bytes are no length of a frame.
-fn speaker(len: i32) -> &'static str {
+fn protocol_hint(len: i32) -> &'static str {
     match len.to_be_bytes() {
         [b'H', b'T', b'T', b'P'] => " This port speaks HTTP, like an AdminServer. Clients use another one, often 2181",
         // An alert of TLS.
@@ -216,7 +216,7 @@ fn speaker(len: i32) -> &'static str {
     }
 }
 
-fn answer(pending: Pending, reply: Reply) {
+fn deliver(pending: Pending, reply: Reply) {
     if let Some(sender) = pending.reply {
         // The caller may have stopped waiting.
         let _ = sender.send(reply);

@@ -24,7 +24,7 @@ impl Link {
         self.login = Some((xid, exchange));
     }
 
-    /// Handles the answer to the last token.
+    /// Handles the reply to the last token.
     pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) {
         let Some((_, mut exchange)) = self.login.take() else { return };
         match exchange.on_reply(header.err, body) {
@@ -45,7 +45,7 @@ impl Link {
         self.sink.log(Level::Warn, &text);
         self.shared.set_contact(format!("{}:{}", self.host, self.port), Some(text));
         self.shared.set_state(State::AuthFailed);
-        self.tell(KeeperState::AuthFailed);
+        self.notify(KeeperState::AuthFailed);
         self.phase = Phase::Over;
     }
 }

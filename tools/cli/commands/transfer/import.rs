@@ -25,21 +25,21 @@ const BATCHES_IN_FLIGHT_MAX: usize = 8;
 /// Most znodes that `import -f` writes at once. Each has one request under way.
 const OVERWRITTEN_AT_ONCE_MAX: usize = 500;
 
-pub fn import(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failure> {
-    let file = given.arguments[1].as_str();
+pub fn import(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
+    let file = args.arguments[1].as_str();
     if file == "-" && context.is_input_taken {
         return Err(Failure::malformed("Standard input has the commands of this shell: name a file to import"));
     }
-    let (own_path, nodes) = format::read(file, !given.has("A"))?;
-    let root = given.arguments.get(2).unwrap_or(&own_path);
+    let (own_path, nodes) = format::read(file, !args.has("A"))?;
+    let root = args.arguments.get(2).unwrap_or(&own_path);
     path::validate(root).map_err(Failure::malformed)?;
-    let znodes = targets(context.client, root, &nodes, given)?;
+    let znodes = targets(context.client, root, &nodes, args)?;
     let mut warnings = Vec::new();
     let restore_counters = || {
         let counters = znodes.iter().filter_map(|znode| Some((znode.path.as_str(), znode.node.sequence?)));
         warnings = sequence::restore(context.client, counters.collect());
     };
-    let written = if given.has("f") {
+    let written = if args.has("f") {
         write_over(context.client, &znodes, restore_counters)
     } else {
         // The root always exists.
@@ -56,7 +56,7 @@ pub fn import(context: &mut Context<'_>, given: &ParsedArgs) -> Result<(), Failu
         }
         failure
     })?;
-    let also = if given.has("f") { format!(", set {set} that were there") } else { String::new() };
+    let also = if args.has("f") { format!(", set {set} that were there") } else { String::new() };
     context.out.line(format_args!("Created {} from {root} down{also}", counted(created, "znode")));
     let inheriting = znodes.iter().filter(|znode| znode.inherits_restrictions()).count();
     if inheriting > 0 {
@@ -111,7 +111,7 @@ fn parent_of(path: &str) -> &str {
     path.rsplit_once('/').map(|(parent, _)| parent).filter(|parent| !parent.is_empty()).unwrap_or("/")
 }
 
-fn targets<'a>(client: &Client, root: &str, nodes: &'a [Node], given: &ParsedArgs) -> Result<Vec<Target<'a>>, Failure> {
+fn targets<'a>(client: &Client, root: &str, nodes: &'a [Node], args: &ParsedArgs) -> Result<Vec<Target<'a>>, Failure> {
     let target = |node: &'a Node| Target {
         path: match node.path.as_str() {
             "" => root.to_owned(),
@@ -123,7 +123,7 @@ fn targets<'a>(client: &Client, root: &str, nodes: &'a [Node], given: &ParsedArg
         first_acl: None,
     };
     let mut znodes: Vec<Target<'a>> = nodes.iter().map(target).collect();
-    complete_acls(client, &mut znodes, given)?;
+    complete_acls(client, &mut znodes, args)?;
     let parents: HashSet<&str> = nodes.iter().filter_map(|node| Some(node.path.rsplit_once('/')?.0)).collect();
     let is_narrow = |znode: &Target<'_>| match znode.node.sequence {
         _ if znode.keeps_acl() => false,
@@ -141,12 +141,13 @@ fn targets<'a>(client: &Client, root: &str, nodes: &'a [Node], given: &ParsedArg
 }
 
 /// Chooses the ACLs of the new znodes for which the file has none. Changes nothing on the server.
-fn complete_acls(client: &Client, znodes: &mut [Target<'_>], given: &ParsedArgs) -> Result<(), Failure> {
+fn complete_acls(client: &Client, znodes: &mut [Target<'_>], args: &ParsedArgs) -> Result<(), Failure> {
     // The root always exists. Others may only with -f.
-    let may_exist = |znode: &&Target<'_>| znode.node.acl.is_none() && (given.has("f") || znode.path == "/");
+    let may_exist = |znode: &&Target<'_>| znode.node.acl.is_none() && (args.has("f") || znode.path == "/");
     let mut existing = HashSet::new();
     for some in znodes.iter().filter(may_exist).collect::<Vec<_>>().chunks(OVERWRITTEN_AT_ONCE_MAX) {
-        for (znode, reply) in some.iter().zip(ask_all(some.iter().copied(), |znode| client.acl_later(&znode.path))) {
+        for (znode, reply) in some.iter().zip(pipeline(some.iter().copied(), |znode| client.start_get_acl(&znode.path)))
+        {
             match reply {
                 Err(error) if error.is(code::NO_NODE) => {}
                 Err(error) if !error.is(code::NO_AUTH) => return Err(error.into()),
@@ -160,7 +161,7 @@ fn complete_acls(client: &Client, znodes: &mut [Target<'_>], given: &ParsedArgs)
     // What the children of each znode inherit. Parents come before their children.
     let mut inherited: HashMap<String, Vec<Acl>> = HashMap::new();
     for znode in znodes.iter_mut().filter(|znode| !existing.contains(&znode.path)) {
-        if given.has("A") {
+        if args.has("A") {
             znode.final_acl = acl::open();
             continue;
         }
@@ -231,18 +232,18 @@ fn create_batches<'a, 'b>(client: &Client, znodes: &'a [Target<'b>]) -> (Vec<&'a
     let mut progress = Progress::of_znodes(znodes.len() as u64);
     let mut created = Vec::with_capacity(znodes.len());
     let mut result = Ok(());
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut rest = znodes;
-    while !(rest.is_empty() && under_way.is_empty()) {
-        if !rest.is_empty() && under_way.len() < BATCHES_IN_FLIGHT_MAX {
+    while !(rest.is_empty() && in_flight.is_empty()) {
+        if !rest.is_empty() && in_flight.len() < BATCHES_IN_FLIGHT_MAX {
             let (batch, later) = rest.split_at(batch_len(rest));
             let ops: Vec<Op<'_>> = batch.iter().map(Target::create).collect();
-            under_way.push_back((batch, client.multi_later(&ops)));
+            in_flight.push_back((batch, client.start_multi(&ops)));
             rest = later;
             continue;
         }
-        let Some((batch, ticket)) = under_way.pop_front() else { break };
-        let error = match ticket.wait() {
+        let Some((batch, pending)) = in_flight.pop_front() else { break };
+        let error = match pending.wait() {
             Ok(None) => {
                 created.extend(batch);
                 progress.at(created.len() as u64);
@@ -324,21 +325,21 @@ enum ImportOutcome {
 }
 
 /// Sends a request for each of these znodes, and then waits for all replies.
-fn ask_all<'a, 'b: 'a, 'c, T>(
+fn pipeline<'a, 'b: 'a, 'c, T>(
     znodes: impl IntoIterator<Item = &'a Target<'b>>,
-    ask: impl Fn(&Target<'b>) -> Result<PendingReply<'c, T>, Error>,
+    request: impl Fn(&Target<'b>) -> Result<PendingReply<'c, T>, Error>,
 ) -> impl Iterator<Item = Result<T, Error>> {
-    let tickets: Vec<_> = znodes.into_iter().map(ask).collect();
-    tickets.into_iter().map(|ticket| ticket.and_then(PendingReply::wait))
+    let pending: Vec<_> = znodes.into_iter().map(request).collect();
+    pending.into_iter().map(|pending| pending.and_then(PendingReply::wait))
 }
 
 /// Writes znodes that may exist. The server creates them in order, so parents come first.
 fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcome, Error>> {
     let create = |znode: &Target<'_>| {
         let Node { mode, ttl_ms, .. } = znode.node;
-        client.create_later(&znode.path, znode.node.data(), znode.acl(), *mode, *ttl_ms)
+        client.start_create(&znode.path, znode.node.data(), znode.acl(), *mode, *ttl_ms)
     };
-    let mut replies = ask_all(znodes.iter().filter(|znode| !znode.keeps_acl()), create);
+    let mut replies = pipeline(znodes.iter().filter(|znode| !znode.keeps_acl()), create);
     let outcomes = znodes.iter().map(|znode| {
         let reply = if znode.keeps_acl() { None } else { replies.next() };
         match reply.transpose() {
@@ -354,8 +355,8 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
     });
     let mut outcomes: Vec<_> = outcomes.collect();
     let there: Vec<usize> = (0..znodes.len()).filter(|at| matches!(outcomes[*at], Ok(ImportOutcome::Set))).collect();
-    let set_data = |znode: &Target<'_>| client.set_data_later(&znode.path, znode.node.data(), -1);
-    let set_acl = |znode: &Target<'_>| client.set_acl_later(&znode.path, znode.acl(), -1);
+    let set_data = |znode: &Target<'_>| client.start_set_data(&znode.path, znode.node.data(), -1);
+    let set_acl = |znode: &Target<'_>| client.start_set_acl(&znode.path, znode.acl(), -1);
     let mut note = |at: usize, result: Result<Stat, Error>| {
         let is_set = result.is_ok();
         if let Err(error) = result {
@@ -369,14 +370,14 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
     };
     // Who may not set the data leaves the ACL as it is.
     let (with_data, mut set): (Vec<usize>, Vec<usize>) = there.iter().partition(|at| znodes[**at].node.data.is_some());
-    let replies: Vec<_> = ask_all(with_data.iter().map(|at| &znodes[*at]), set_data).collect();
+    let replies: Vec<_> = pipeline(with_data.iter().map(|at| &znodes[*at]), set_data).collect();
     for (at, reply) in with_data.into_iter().zip(replies) {
         if note(at, reply) {
             set.push(at);
         }
     }
     set.retain(|at| znodes[*at].node.acl.is_some());
-    let acls: Vec<_> = ask_all(set.iter().map(|at| &znodes[*at]), set_acl).collect();
+    let acls: Vec<_> = pipeline(set.iter().map(|at| &znodes[*at]), set_acl).collect();
     for (at, acl) in set.into_iter().zip(acls) {
         note(at, acl);
     }
@@ -384,7 +385,7 @@ fn write_some(client: &Client, znodes: &[Target<'_>]) -> Vec<Result<ImportOutcom
     let is_below =
         |at: &usize| matches!(&outcomes[*at], Err(error) if error.is(code::NO_AUTH) || error.is(code::NO_NODE));
     let below: Vec<usize> = (0..znodes.len()).filter(is_below).filter(|at| !znodes[*at].keeps_acl()).collect();
-    let created: Vec<_> = ask_all(below.iter().map(|at| &znodes[*at]), create).collect();
+    let created: Vec<_> = pipeline(below.iter().map(|at| &znodes[*at]), create).collect();
     for (at, created) in below.into_iter().zip(created) {
         outcomes[at] = created.map(|_| ImportOutcome::Created);
     }
@@ -402,11 +403,11 @@ fn set_final_acls(client: &Client, znodes: &[&Target<'_>]) -> Result<(), Error> 
     let open: Vec<_> = znodes.iter().rev().filter(|znode| znode.first_acl.is_some()).collect();
     let mut result = Ok(());
     for batch in open.chunks(BATCH_ZNODES_MAX) {
-        let tickets = batch.iter().map(|znode| client.set_acl_later(&znode.path, &znode.final_acl, -1));
-        for ticket in tickets.collect::<Result<Vec<_>, _>>()? {
+        let pending = batch.iter().map(|znode| client.start_set_acl(&znode.path, &znode.final_acl, -1));
+        for pending in pending.collect::<Result<Vec<_>, _>>()? {
             // Others may have deleted the znode.
             let done =
-                ticket.wait().map(drop).or_else(|error| if error.is(code::NO_NODE) { Ok(()) } else { Err(error) });
+                pending.wait().map(drop).or_else(|error| if error.is(code::NO_NODE) { Ok(()) } else { Err(error) });
             result = result.and(done);
         }
     }
