@@ -7,6 +7,7 @@ pub mod generate;
 pub mod open_files;
 pub mod properties;
 pub mod quorum;
+pub mod release;
 pub mod signals;
 pub mod size;
 pub mod spelling;

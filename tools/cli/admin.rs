@@ -177,7 +177,7 @@ impl Members {
                 return Ok(Response { from: server.clone(), body: reply.body, clock_ahead_ms });
             }
             (200, Some(error)) if error.starts_with("Unknown command") => {
-                "it keeps no journal: it is Apache's, or of an earlier release".to_owned()
+                "it keeps no journal, like Apache's servers".to_owned()
             }
             (401 | 403, error) => {
                 let advice =

@@ -117,12 +117,8 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
         out.put(name, value.clone());
     }
     let mut members = list(&ensemble["members"]).to_vec();
-    let mut summary = match ensemble["summary"].as_str() {
-        Some(summary) => summary.to_owned(),
-        None if is_led(ensemble) => format!("Server {} leads.", ensemble["leader"]),
-        None => "No server leads, so nobody can write.".to_owned(),
-    };
-    let mut problems = ensemble["problems"].as_array().cloned().unwrap_or_else(|| problems_by_role(ensemble));
+    let mut summary = text(&ensemble["summary"]);
+    let mut problems = list(&ensemble["problems"]).to_vec();
     problems.extend_from_slice(list(&ensemble["remarks"]));
 
     // A server that is cut off from the others is the only one that knows its own problems.
@@ -138,7 +134,7 @@ fn of_ensemble(out: &mut Output, ensemble: &Value, views: &[Value], servers: &[S
 
     // Apache's servers tell other members nothing about themselves, or about their followers.
     let has_apache = members.iter().any(|member| member["release"].is_null() && !is_absent(member));
-    if has_apache && is_led(ensemble) && ensemble["problems"].is_array() {
+    if has_apache && is_led(ensemble) {
         let mut survey = Survey::take(servers, Some(ensemble), tls);
         problems.retain(|problem| problem["unknown"] != true);
         problems.extend(survey.complete());
@@ -170,7 +166,10 @@ fn of_servers(out: &mut Output, views: &[Value], servers: &[Server], tls: Tls<'_
             problems.extend(views.iter().flat_map(|view| [&view["problems"], &view["remarks"]]).flat_map(list).cloned())
         }
     }
-    problems.extend(survey.hidden_problems().filter(|_| views.len() < servers.len()));
+    if views.len() < servers.len() {
+        problems.extend(survey.unsupported_releases());
+        problems.extend(survey.hidden_problems());
+    }
     out.put("servers", survey.named().collect::<Vec<_>>());
     if !survey.members.is_empty() {
         out.put("members", survey.members.clone());
@@ -187,17 +186,15 @@ fn views(servers: &[Server], tls: Tls<'_>) -> Vec<Value> {
 }
 
 fn view_of(server: &Server, tls: Tls<'_>) -> Option<Value> {
-    serde_json::from_str(&send_word(server, tls, "memb").ok()?).ok()
+    let view: Value = serde_json::from_str(&send_word(server, tls, "memb").ok()?).ok()?;
+    view["remarks"].is_array().then_some(view)
 }
 
-/// The best view of an ensemble. A server that is cut off knows no leader, although there may be one. A server of an
-/// earlier release does not list problems, or no remarks. A leader has the newest state.
+/// The best view of an ensemble. A server that is cut off knows no leader, although there may be one. A leader has
+/// the newest state.
 fn best(views: &[Value]) -> Option<&Value> {
     let ensembles = views.iter().filter(|view| view["members"].is_array());
-    ensembles.max_by_key(|view| {
-        let lists = ["problems", "remarks"].map(|level| view[level].is_array());
-        (!alone::is_single(view), is_led(view), lists, view["role"] == "leader")
-    })
+    ensembles.max_by_key(|view| (!alone::is_single(view), is_led(view), view["role"] == "leader"))
 }
 
 fn is_led(view: &Value) -> bool {
@@ -252,22 +249,8 @@ fn is_unknown(finding: &Value) -> bool {
     finding["unknown"] == true
 }
 
-/// Servers of earlier releases name no kind, and have only problems.
 fn is_remark(finding: &Value) -> bool {
-    finding["urgent"] == false && finding["kind"].is_string()
-}
-
-/// For a server of an earlier release, which lists no problems.
-fn problems_by_role(ensemble: &Value) -> Vec<Value> {
-    if !is_led(ensemble) {
-        return vec![problem("quorum", "The ensemble has no leader.", "")];
-    }
-    let of_member = |member: &Value| match text(&member["role"]).as_str() {
-        "leader" | "follower" | "observer" => None,
-        "" => Some(unknown(format!("The state of server {} is unknown.", member["id"]), "Ask the leader.")),
-        role => Some(problem("not_connected", format!("Server {} is {role}.", member["id"]), "")),
-    };
-    list(&ensemble["members"]).iter().filter_map(of_member).collect()
+    finding["urgent"] == false
 }
 
 fn row(member: &Value) -> Row {

@@ -72,7 +72,7 @@ mod tests {
         };
         let check = |odd| texts(&[status("2000", "40000"), odd, status("2000", "40000")], unequal_settings);
         assert_eq!(check(status("2000", "40000")), [""; 0]);
-        assert_eq!(check(MemberStatus::default()), [""; 0], "an earlier release sends none");
+        assert_eq!(check(MemberStatus::default()), [""; 0], "a notice that is too long has none");
         assert_eq!(check(status("3000", "60000")), ["tickTime differs: 2000 on servers 1, 3; 3000 on server 2."]);
         assert_eq!(check(status("2000", "9")), ["maxSessionTimeout differs: 40000 on servers 1, 3; 9 on server 2."]);
     }

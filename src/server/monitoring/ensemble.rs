@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use ringkeeper_common::quorum;
+use ringkeeper_common::{quorum, release};
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::member::{Host, Member};
 use serde_json::{Value, json};
@@ -44,7 +44,7 @@ pub struct Assessment {
 #[derive(Default, serde::Serialize)]
 pub(crate) struct Totals {
     members: usize,
-    /// Apache's servers and earlier releases do not report.
+    /// Apache's servers do not report.
     reporting: usize,
     watches: usize,
     local_sessions: usize,
@@ -127,7 +127,7 @@ impl Monitor {
         let statuses = self.last_statuses();
         let own = self.admin_address();
         let member = |member: &Member| {
-            let place = statuses.get(&member.id).and_then(MemberStatus::admin_or_console).or(own.as_ref());
+            let place = statuses.get(&member.id).and_then(|status| status.admin.as_ref()).or(own.as_ref());
             json!({"id": member.id.0, "url": place.map(|place| admin_url(member, place))})
         };
         membership.members().map(member).collect()
@@ -149,7 +149,6 @@ impl Monitor {
             members: membership.members().cloned().collect(),
             is_weighted: membership.is_hierarchical(),
             version: membership.version(),
-            segment_bytes: self.config.log.segment_bytes,
             statuses,
             last_statuses: self.last_statuses(),
             led,
@@ -172,7 +171,6 @@ struct MembersView {
     is_weighted: bool,
     /// Of the configuration.
     version: i64,
-    segment_bytes: u64,
     /// Of this server, and of the others that send one.
     statuses: BTreeMap<ServerId, MemberStatus>,
     /// Also of those that have left.
@@ -262,9 +260,8 @@ impl MembersView {
     }
 
     fn has_full_disk(&self, member: &Member) -> bool {
-        self.last_status_of(member).is_some_and(|status| {
-            status.disks.iter().any(|disk| disk.is_full(status.segment_bytes.unwrap_or(self.segment_bytes)))
-        })
+        self.last_status_of(member)
+            .is_some_and(|status| status.disks.iter().any(|disk| disk.is_full(status.segment_bytes)))
     }
 
     /// Whether the member would still count for a quorum after an election.
@@ -324,8 +321,10 @@ impl MembersView {
         let reported = self.last_status_of(member).into_iter().flat_map(|it| it.problems.iter().chain(&it.remarks));
         // A member in a crash loop is down for some of the time.
         let is_current = |it: &&Finding| self.status_of(member).is_some() || it.kind == Concern::CrashLoop;
+        // A leader of 0.7.0 also sends the common ones, which this server finds itself.
         let mut findings: Vec<Finding> =
             reported.filter(is_current).filter(|it| !it.is_common).map(|it| it.clone().of_server(id.0)).collect();
+        findings.extend(self.status_of(member).and_then(|status| unsupported_release(id, status)));
         let has_newer_data = self.led.as_ref().is_some_and(|led| led.with_newer_data.contains(&id.0));
         let seen = |kind, what, remedy: &str| Finding::problem(kind, what, remedy).common();
         findings.extend(match (self.role_of(member), self.lag_ms(member)) {
@@ -368,8 +367,8 @@ impl MembersView {
             (role, _) if self.is_catching_up(member) || role == LOOKING && id != self.me => {
                 Some(seen(Concern::Lag, format!("Server {id} is catching up."), "Wait, or read its log."))
             }
-            // A member of an earlier release judges its disks by other rules.
-            _ if self.has_full_disk(member) && !findings.iter().any(|it| it.what.ends_with(" is full.")) => Some(seen(
+            // A notice that would be too long has the disks, but no problems.
+            _ if self.has_full_disk(member) && !findings.iter().any(|it| it.kind == Concern::DiskSpace) => Some(seen(
                 Concern::DiskSpace,
                 format!("Server {id} has little disk space."),
                 "Purge snapshots, or enlarge its disk.",
@@ -408,17 +407,17 @@ impl MembersView {
             "uptime_ms": status.and_then(|status| status.uptime_ms),
             "restore_window_seconds": status.and_then(|status| status.restore_window_seconds),
             "release": status.map(|status| &status.version),
-            "admin_url": last.and_then(MemberStatus::admin_or_console).map(|place| admin_url(member, place)),
+            "admin_url": last.and_then(|status| status.admin.as_ref()).map(|place| admin_url(member, place)),
             "console": status.and_then(|status| status.console.as_ref()).map(|place| console_of(member, place)),
         })
     }
 }
 
-impl MemberStatus {
-    /// Earlier releases send only the address of their console.
-    fn admin_or_console(&self) -> Option<&ConsoleAddress> {
-        self.admin.as_ref().or(self.console.as_ref())
-    }
+/// The problem that a member is so old that its status may lack problems.
+fn unsupported_release(id: ServerId, status: &MemberStatus) -> Option<Finding> {
+    let number = release::number(&status.version)?;
+    let what = format!("Server {id} runs release {number}, which is no longer supported.");
+    release::is_unsupported(number).then(|| Finding::problem(Concern::Other, what, release::UPGRADE_REMEDY).common())
 }
 
 /// The host of a member, as the configuration names it.
@@ -445,6 +444,7 @@ mod tests {
         let status = |role: &str| MemberStatus {
             role: Some(role.to_owned()),
             disks: vec![Disk { dir: "/d".to_owned(), used: 0, free: 100, size: 100 }],
+            segment_bytes: 10,
             ..MemberStatus::default()
         };
         let progress = Progress { behind: Some(0), lag_ms: Some(0), is_status_due: true, ..Progress::default() };
@@ -459,7 +459,6 @@ mod tests {
                 .collect(),
             is_weighted: false,
             version: 0,
-            segment_bytes: 10,
             statuses: (1..).map(ServerId).zip(["follower", "follower", "leader"].map(status)).collect(),
             last_statuses: BTreeMap::new(),
             led: Some(LeaderView { present: [1, 2].into(), learners, ..LeaderView::default() }),
@@ -542,7 +541,7 @@ mod tests {
         let shrink = |view: &mut MembersView| {
             let status = view.statuses.get_mut(&ServerId(2)).unwrap();
             status.disks[0].free = 9;
-            status.segment_bytes = Some(1);
+            status.segment_bytes = 1;
         };
         check(shrink, Some(1), None);
     }
@@ -559,6 +558,17 @@ mod tests {
         let view = check(leave, Some(0), Some("Server 2 is not connected. Its disk was full when it left."));
         let shown = view.member(&view.members[1]);
         assert_eq!((&shown["disks"][0]["free"], &shown["client_address"]), (&json!(0), &json!("zk2:2182")));
+    }
+
+    #[test]
+    fn a_member_of_an_unsupported_release_is_a_problem() {
+        let runs = |view: &mut MembersView, number: &str| {
+            view.statuses.get_mut(&ServerId(2)).unwrap().version = format!("3.9.5-ringkeeper-{number}, built on x");
+        };
+        check(|view| runs(view, "0.7.0"), Some(1), None);
+        let problem = Some("Server 2 runs release 0.6.0, which is no longer supported.");
+        let view = check(|view| runs(view, "0.6.0"), Some(1), problem);
+        assert_eq!(view.assess().problems[0].remedy, "Upgrade it to 0.7.0 first.");
     }
 
     #[test]

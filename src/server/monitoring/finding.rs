@@ -43,7 +43,7 @@ pub enum Concern {
     Watches,
     OpenFiles,
     SlowDisk,
-    /// From a member of another release.
+    /// Also any kind of a later release.
     #[default]
     #[serde(other)]
     Other,
@@ -82,12 +82,6 @@ impl Finding {
             None => format!("Server {id}: {}", self.what),
         };
         Finding { what, ..self }
-    }
-
-    /// Release 0.2.0 has no remarks. It reports one slow flush, and a certificate whatever its lifetime, as problems.
-    pub(super) fn classify_legacy(&mut self) {
-        let is_minor = ["The slowest flush", "certificate that expires"].iter().any(|text| self.what.contains(text));
-        self.is_problem |= !is_minor;
     }
 }
 

@@ -35,7 +35,8 @@ const PROBLEMS_MAX: usize = 10;
 /// Bytes for events in the notices of all members together.
 const EVENTS_BYTES_MAX: usize = 32 << 10;
 
-/// What a server sends the others about itself. Servers of other releases may leave fields out.
+/// What a server sends the others about itself. Fields may be added, but not renamed: the previous release reads it
+/// too.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
@@ -55,7 +56,7 @@ pub struct MemberStatus {
     pub disks: Vec<Disk>,
     pub restore_window_seconds: Option<u64>,
     /// The size of its log segments. A disk with less free space is full.
-    pub segment_bytes: Option<u64>,
+    pub segment_bytes: u64,
     /// How long it has been behind its leader, or as a leader behind its own log.
     pub lag_ms: Option<u64>,
     pub certificate_seconds_left: Option<i64>,
@@ -130,19 +131,11 @@ pub(crate) struct ClientLocation {
     /// `None` on a standalone server.
     pub(crate) server: Option<ServerId>,
     pub(crate) address: String,
-    /// `None` if its server has an earlier release.
     pub(crate) watches: Option<usize>,
 }
 
 fn parse(notices: BTreeMap<ServerId, Arc<str>>) -> BTreeMap<ServerId, MemberStatus> {
-    let status = |text: &str| {
-        let mut status: MemberStatus = serde_json::from_str(text).ok()?;
-        for problem in status.problems.iter_mut().filter(|it| it.kind == Concern::Other) {
-            problem.classify_legacy();
-        }
-        Some(status)
-    };
-    notices.into_iter().filter_map(|(id, text)| Some((id, status(&text)?))).collect()
+    notices.into_iter().filter_map(|(id, text)| Some((id, serde_json::from_str(&text).ok()?))).collect()
 }
 
 impl Monitor {
@@ -198,20 +191,17 @@ impl Monitor {
         }
         let health = self.assess(sample);
         journal.absent(health.absent.into_iter());
-        let common =
-            own.led.is_some().then(|| health.problems.into_iter().filter(|it| it.is_common).collect::<Vec<_>>());
+        let common: Vec<Finding> = health.problems.into_iter().filter(|it| it.is_common).collect();
         // After each election, the members need some time to join and to send their status.
         let led_ms =
             sample.order.status.as_ref().and_then(|status| status.leading.as_ref()).map_or(0, |it| it.uptime_ms);
         let is_settled = Duration::from_millis(led_ms) > self.status_delay_max();
-        let common_texts = if is_settled { common.as_deref().map(texts) } else { None };
+        let common_texts = (own.led.is_some() && is_settled).then(|| texts(&common));
         journal.problems(texts(&own.problems), common_texts);
         if own.role.is_none() {
             // Others get this only once the server has a leader, and then it is no longer true.
             own.problems.retain(|problem| !matches!(problem.kind, Concern::NotServing | Concern::DataGuard));
         }
-        // Servers of earlier releases show the leader's problems of the ensemble, and do not find them themselves.
-        own.problems.extend(common.unwrap_or_default());
         own.problems.truncate(PROBLEMS_MAX);
         own.remarks.truncate(PROBLEMS_MAX);
         let wanted_sessions: BTreeSet<i64> = {
@@ -258,7 +248,7 @@ impl Monitor {
             uptime_ms: Some(self.telemetry.start.elapsed().as_millis() as u64),
             console: self.console_address(),
             admin: self.admin_address(),
-            segment_bytes: Some(self.config.log.segment_bytes),
+            segment_bytes: self.config.log.segment_bytes,
             is_quorum_certificate_expired: certificate.is_some_and(|it| !it.is_pinned && it.end <= wall_ms() / 1000),
             lag_ms: total.role.map(|_| of_log.copied().unwrap_or(order.behind_ms)),
             certificate_seconds_left: self.first_certificate().map(|(seconds_left, _)| seconds_left),
@@ -397,12 +387,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_findings_of_other_releases_get_their_level() {
-        let text = r#"{"role": "follower", "later": 1, "problems": [
-            {"urgent": false, "what": "The slowest flush of the last minute took 151 ms.", "remedy": ""},
-            {"urgent": false, "what": "/data has 9 % free.", "remedy": ""},
-            {"urgent": true, "kind": "of_a_later_release", "what": "", "remedy": ""}]}"#;
+    fn a_status_of_another_release_is_read() {
+        let text = r#"{"role": "follower", "later": 1, "segment_bytes": 9, "asked": [5], "told": {"6": "10.0.0.9"},
+            "problems": [{"urgent": true, "kind": "of_a_later_release", "what": "", "remedy": ""}]}"#;
         let status = &parse([(ServerId(2), text.into())].into())[&ServerId(2)];
-        assert_eq!(status.problems.iter().map(|it| it.is_problem).collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(status.segment_bytes, 9);
+        assert_eq!(status.wanted_sessions, [5].into());
+        assert_eq!(status.client_addresses[&6], "10.0.0.9");
+        assert_eq!(status.problems[0].kind, Concern::Other);
     }
 }

@@ -40,9 +40,7 @@ pub enum GapCause {
     ClockSkew,
     /// `count` members could not be asked.
     OnlyCopies,
-    /// The server is of a release that does not report gaps.
-    Unreported,
-    /// Of a later release.
+    /// The server's report cannot be read, or has a cause of a later release.
     #[default]
     #[serde(other)]
     Unknown,
@@ -118,7 +116,6 @@ impl Gap {
             GapCause::OnlyCopies => {
                 format!("the events of {} on other machines are copies, and some may be missing.", counted("member"))
             }
-            GapCause::Unreported => format!("{server} runs an earlier release, which does not report missing events."),
             GapCause::Unknown => format!("events of {server} may be missing."),
         }
     }

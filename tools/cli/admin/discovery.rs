@@ -132,8 +132,7 @@ fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Opti
     // Behind NAT, the host in a member's own line is not an address of its machine.
     let is_here = Endpoint::new(&url(server, PORT, false)).is_on_this_machine();
     let endpoint = |member: &Value| {
-        // Earlier releases name only their consoles.
-        let url = member["admin_url"].as_str().or(member["console"]["url"].as_str())?.trim_end_matches("/console/");
+        let url = member["admin_url"].as_str()?;
         let is_queried_here = is_here && member["id"] == view["id"];
         Some(if is_queried_here { Endpoint::new(url).or_loopback() } else { Endpoint::of_member(url) })
     };

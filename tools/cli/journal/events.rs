@@ -202,11 +202,10 @@ pub(super) fn found_in(responses: &[Response]) -> Found {
         found.warnings.extend(list("warnings").filter_map(Value::as_str).map(|warning| format!("{from}: {warning}")));
         found.is_cut |= body["is_cut"] == true;
         found.is_incomplete |= body["is_incomplete"] == true;
-        found.gaps.extend(list("gaps").filter_map(|gap| serde_json::from_value(gap.clone()).ok()));
+
         let server = body["server"].as_i64();
-        if !body["gaps"].is_array() {
-            found.gaps.push(Gap::new(GapCause::Unreported, server));
-        }
+        let gaps: Result<Vec<Gap>, _> = serde_json::from_value(body["gaps"].clone());
+        found.gaps.extend(gaps.unwrap_or_else(|_| vec![Gap::new(GapCause::Unknown, server)]));
         if clock_ahead_ms.abs() > CLOCK_SKEW_MS_MAX {
             found.gaps.push(Gap { ahead_ms: Some(*clock_ahead_ms), ..Gap::new(GapCause::ClockSkew, server) });
         }
@@ -313,6 +312,16 @@ mod tests {
     fn until_includes_its_minute() {
         let filter = EventsOptions::parse_from([NAME, "--since", "16:36", "--until", "16:36"]).filter(None).unwrap();
         assert_eq!(filter.until.unwrap() - filter.since.unwrap(), 59_999);
+    }
+
+    #[test]
+    fn a_response_without_a_list_of_gaps_does_not_count_as_complete() {
+        let causes = |body: Value| {
+            let from = crate::admin::discovery::Endpoint::new("");
+            found_in(&[Response { from, body, clock_ahead_ms: 0 }]).gaps.iter().map(|gap| gap.cause).collect::<Vec<_>>()
+        };
+        assert_eq!(causes(serde_json::json!({"events": [], "gaps": []})), []);
+        assert_eq!(causes(serde_json::json!({"events": []})), [GapCause::Unknown]);
     }
 
     /// The message of an event with these znodes, for a client with the chroot `/a/b`.

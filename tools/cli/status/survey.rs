@@ -1,7 +1,7 @@
 //! Finds out what `memb` does not tell, with the words `srvr`, `mntr` and `conf`: the state of Apache's servers, and of
 //! servers whose allowlist lacks `memb`. Members have the same JSON form as in the reply to `memb`.
 
-use ringkeeper_common::quorum;
+use ringkeeper_common::{quorum, release};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_tools::address::CONNECTION_LIMIT;
 use ringkeeper_tools::counted::counted;
@@ -165,26 +165,21 @@ impl Survey {
 
     /// The problem that ringkeeper's servers count more problems than [`Survey::complete`] has found.
     pub fn unlisted_problems(&self) -> Option<Value> {
-        if let Some(report) = self.by_authority().find(|report| report.own("remarks").is_some()) {
-            let counts = report.mntr.lines().filter_map(|line| line.strip_prefix(PROBLEMS_OF_KIND)?.split_once('\t'));
-            let kinds = counts.filter(|(kind, count)| *count != "0" && !LISTED_KINDS.contains(kind));
-            let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
-            let what = format!("{} reports problems of these kinds: {}.", report.server, kinds.join(", "));
-            return Some(problem(kinds.first()?, what, &format!("{ALLOW_MEMB}, or open the console.")));
-        }
-        // Earlier releases only count their problems.
-        let unlisted = |report: &Report| {
-            let states: Vec<_> = self.members.iter().map(|member| report.assessment_of(member)).collect();
-            let of_members = states.iter().filter(|state| **state != Some(true)).count() as i64;
-            let lacks_voters = report.own("voters_in_sync") < metric(&report.mntr, "quorum_size");
-            // A server also counts its summary as a problem.
-            let of_quorum = lacks_voters && report.own("failures_tolerated").is_some_and(|spare| spare <= 0);
-            Some(report.own("problems")? - of_members - i64::from(of_quorum))
-        };
-        let counts = self.reports.iter().filter_map(|report| Some((unlisted(report)?, report)));
-        let (count, report) = counts.filter(|(count, _)| *count > 0).max_by_key(|(count, _)| *count)?;
-        let what = format!("{} reports {} that mntr does not name.", report.server, counted(count, "problem"));
-        Some(problem("other", what, &format!("{ALLOW_MEMB}, or open the console.")))
+        let report = self.by_authority().find(|report| report.own("problems").is_some())?;
+        let counts = report.mntr.lines().filter_map(|line| line.strip_prefix(PROBLEMS_OF_KIND)?.split_once('\t'));
+        let kinds = counts.filter(|(kind, count)| *count != "0" && !LISTED_KINDS.contains(kind));
+        let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
+        let what = format!("{} reports problems of these kinds: {}.", report.server, kinds.join(", "));
+        Some(problem(kinds.first()?, what, &format!("{ALLOW_MEMB}, or open the console.")))
+    }
+
+    /// A problem for each server that is too old for its health to be known.
+    pub fn unsupported_releases(&self) -> impl Iterator<Item = Value> {
+        self.reports.iter().filter_map(|report| {
+            let number = release::number(report.release()?)?;
+            let what = format!("{} runs release {number}, whose status cannot be read.", report.server);
+            release::is_unsupported(number).then(|| unknown(what, release::UPGRADE_REMEDY))
+        })
     }
 
     /// The remark that ringkeeper's servers may have problems which their allowlists hide.
