@@ -1,4 +1,5 @@
 //! What the server and the tools share about their environment: arguments, times, properties files, host names, limits.
+//! Also the status of an ensemble, which the server sends to the tools.
 
 pub mod arguments;
 pub mod counted;
@@ -11,5 +12,6 @@ pub mod release;
 pub mod signals;
 pub mod size;
 pub mod spelling;
+pub mod status;
 pub mod terminal;
 pub mod time;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use ringkeeper_common::status::{Concern, Finding};
 use ringkeeper_core::types::ServerId;
 
-use super::finding::{Concern, Finding, span};
+use super::finding::span;
 use super::members::MemberStatus;
 use super::shared_settings::{SESSION_TIMEOUTS, TICK_TIME};
 

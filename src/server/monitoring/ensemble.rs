@@ -4,21 +4,22 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+use ringkeeper_common::status::{
+    self, AdminPort, Concern, ConsoleLink, DiskView, EnsembleView, Finding, Implementation, Role, StandaloneView,
+    Status,
+};
 use ringkeeper_common::{quorum, release};
 use ringkeeper_core::types::{ServerId, Zxid};
 use ringkeeper_core::zab::member::{Host, Member};
 use serde_json::{Value, json};
 
-use super::finding::{self, Concern, Finding};
-use super::members::{ConsoleAddress, LeaderView, MemberStatus, Progress};
-use super::{Monitor, Sample, agreement};
+use super::members::{LeaderView, MemberStatus, Progress};
+use super::{Monitor, Sample, agreement, finding};
 
 /// A member that is further behind is not in sync.
 const LAG_MAX_MS: u64 = 1000;
 /// A shorter lag is only a remark, because a busy machine causes it now and then.
 const LAG_PROBLEM_MS: u64 = 5000;
-const NOT_CONNECTED: &str = "not connected";
-const LOOKING: &str = "looking for a leader";
 
 /// The health of an ensemble, or of a standalone server, as one server knows it.
 #[derive(Default)]
@@ -75,48 +76,43 @@ impl Monitor {
 
     /// The members of the ensemble and their health. The same on each of them, except for what only the leader
     /// measures.
-    pub(crate) fn ensemble_now(&self) -> Value {
+    pub(crate) fn status(&self) -> Status {
         let sample = self.sample();
         let admin = self.admin_address();
         let Sample { order, total, .. } = &sample;
+        let role = total.role.map(Role::from);
+        let zxid = total.zxid.to_string();
         let Some(view) = self.members_view(&sample) else {
             let Assessment { problems, remarks, .. } = self.assess(&sample);
-            let zxid = total.zxid.to_string();
-            return json!({
-                "role": total.role,
-                "zxid": zxid,
-                "admin": admin,
-                "restore_window_seconds": self.restore_window_seconds(),
-                "problems": problems,
-                "remarks": remarks,
-            });
+            let restore_window_seconds = self.restore_window_seconds();
+            return Status::Standalone(StandaloneView { role, zxid, admin, restore_window_seconds, problems, remarks });
         };
         let health = view.assess();
         let members = view.members.iter().map(|member| {
-            let mut fields = view.member(member);
+            let mut described = view.describe(member);
             let link = order.learners.iter().find(|(sid, _)| *sid == member.id).map(|(_, link)| link);
             if let Some(link) = link.and_then(|link| self.telemetry.learner_links.lock().get(link).cloned()) {
-                fields["since"] = link.since.0.into();
-                fields["remote"] = link.remote.into();
+                described.since = Some(link.since.0);
+                described.remote = Some(link.remote);
             }
-            fields
+            described
         });
-        json!({
-            "role": total.role,
-            "zxid": total.zxid.to_string(),
-            "admin": admin,
-            "id": view.me.0,
-            "leader": Some(view.leader.0).filter(|leader| *leader >= 0),
-            "phase": order.phase,
-            "voters": view.voters().count(),
-            "weighted": view.is_weighted,
-            "version": format!("0x{:x}", view.version),
-            "members": members.collect::<Vec<_>>(),
-            "summary": health.summary,
-            "voters_in_sync": health.voters_in_sync,
-            "failures_tolerated": health.failures_tolerated,
-            "problems": health.problems,
-            "remarks": health.remarks,
+        Status::Ensemble(EnsembleView {
+            role,
+            zxid,
+            admin,
+            id: view.me.0,
+            leader: (view.leader.0 >= 0).then_some(view.leader.0),
+            phase: order.phase.map(str::to_owned),
+            voters: view.voters().count(),
+            is_weighted: view.is_weighted,
+            version: format!("0x{:x}", view.version),
+            members: members.collect(),
+            summary: health.summary,
+            voters_in_sync: health.voters_in_sync,
+            failures_tolerated: health.failures_tolerated,
+            problems: health.problems,
+            remarks: health.remarks,
         })
     }
 
@@ -127,8 +123,8 @@ impl Monitor {
         let statuses = self.last_statuses();
         let own = self.admin_address();
         let member = |member: &Member| {
-            let place = statuses.get(&member.id).and_then(|status| status.admin.as_ref()).or(own.as_ref());
-            json!({"id": member.id.0, "url": place.map(|place| admin_url(member, place))})
+            let admin = statuses.get(&member.id).and_then(|status| status.admin.as_ref()).or(own.as_ref());
+            json!({"id": member.id.0, "url": admin.map(|admin| admin_url(member, admin))})
         };
         membership.members().map(member).collect()
     }
@@ -196,33 +192,32 @@ impl MembersView {
         self.members.iter().filter(|member| member.votes())
     }
 
-    /// Empty if it is unknown.
-    fn role_of(&self, member: &Member) -> &str {
+    fn role_of(&self, member: &Member) -> Role {
         // Others relay the last status of a frozen member for some ticks. Only observers may lack a link to the leader.
         let is_absent = self.led.as_ref().is_some_and(|led| {
             !led.present.contains(&member.id.0) || member.votes() && !led.learners.contains_key(&member.id.0)
         });
-        let reported = self.statuses.get(&member.id).map(|status| status.role.as_deref().unwrap_or(LOOKING));
+        let reported = self.statuses.get(&member.id).map(|status| status.role.clone().unwrap_or(Role::Looking));
         match reported {
             Some(role) if member.id == self.me => role,
-            _ if self.has_leader && member.id == self.leader => "leader",
-            _ if is_absent => NOT_CONNECTED,
-            Some("leader") if self.has_leader => NOT_CONNECTED,
+            _ if self.has_leader && member.id == self.leader => Role::Leader,
+            _ if is_absent => Role::NotConnected,
+            Some(Role::Leader) if self.has_leader => Role::NotConnected,
             Some(role) => role,
             // An Apache server, which is connected to the leader.
-            None if self.led.is_some() && member.votes() => "follower",
-            None if self.led.is_some() => "observer",
-            None => "",
+            None if self.led.is_some() && member.votes() => Role::Follower,
+            None if self.led.is_some() => Role::Observer,
+            None => Role::Unknown,
         }
     }
 
     fn status_of(&self, member: &Member) -> Option<&MemberStatus> {
-        if self.role_of(member) == NOT_CONNECTED { None } else { self.statuses.get(&member.id) }
+        if self.role_of(member) == Role::NotConnected { None } else { self.statuses.get(&member.id) }
     }
 
     /// For a member that has left, its last status. One that is connected without a status may be Apache's by now.
     fn last_status_of(&self, member: &Member) -> Option<&MemberStatus> {
-        let has_left = self.role_of(member) == NOT_CONNECTED;
+        let has_left = self.role_of(member) == Role::NotConnected;
         if has_left { self.last_statuses.get(&member.id) } else { self.statuses.get(&member.id) }
     }
 
@@ -243,13 +238,15 @@ impl MembersView {
     }
 
     fn is_in_sync(&self, member: &Member) -> Option<bool> {
-        let role = Some(self.role_of(member)).filter(|role| !role.is_empty())?;
-        Some(
-            ["leader", "follower", "observer"].contains(&role)
-                && !self.is_catching_up(member)
-                && self.lag_ms(member).is_none_or(|ms| ms <= LAG_MAX_MS)
-                && !self.has_full_disk(member),
-        )
+        match self.role_of(member) {
+            Role::Unknown => None,
+            Role::Leader | Role::Follower | Role::Observer => Some(
+                !self.is_catching_up(member)
+                    && self.lag_ms(member).is_none_or(|ms| ms <= LAG_MAX_MS)
+                    && !self.has_full_disk(member),
+            ),
+            _ => Some(false),
+        }
     }
 
     /// Whether only a short lag keeps the member from being in sync.
@@ -271,14 +268,17 @@ impl MembersView {
     }
 
     /// `None` if it is unknown. Apache's servers are recognized by the lack of a status.
-    fn kind_of(&self, member: &Member) -> Option<&'static str> {
+    fn kind_of(&self, member: &Member) -> Option<Implementation> {
+        if self.status_of(member).is_some() {
+            return Some(Implementation::Ringkeeper);
+        }
         let is_due = match self.role_of(member) {
-            "leader" => self.is_leader_status_due,
+            Role::Leader => self.is_leader_status_due,
             // A member that hangs sends no status either.
             _ if self.lag_ms(member).is_some_and(|ms| ms > LAG_MAX_MS) => false,
             _ => self.progress_of(member).is_some_and(|progress| progress.is_status_due),
         };
-        self.status_of(member).map(|_| "ringkeeper").or(is_due.then_some("Apache"))
+        is_due.then_some(Implementation::Apache)
     }
 
     fn assess(&self) -> Assessment {
@@ -310,7 +310,7 @@ impl MembersView {
             None => format!("No server leads, as far as server {} knows. Without a leader, nobody can write.", self.me),
         };
         let (problems, remarks) = finding::split(findings);
-        let absent = self.members.iter().filter(|it| self.role_of(it) == NOT_CONNECTED).map(|it| it.id).collect();
+        let absent = self.members.iter().filter(|it| self.role_of(it) == Role::NotConnected).map(|it| it.id).collect();
         let totals = Totals::of(self.members.len(), statuses.iter().map(|(_, status)| *status));
         Assessment { problems, remarks, absent, totals, in_sync, voters_in_sync, failures_tolerated, summary }
     }
@@ -325,26 +325,33 @@ impl MembersView {
         let mut findings: Vec<Finding> =
             reported.filter(is_current).filter(|it| !it.is_common).map(|it| it.clone().of_server(id.0)).collect();
         findings.extend(self.status_of(member).and_then(|status| unsupported_release(id, status)));
+        findings.extend(self.observed_finding(member, &findings));
+        findings
+    }
+
+    /// The worst that the others see of a member. `reported` has the member's own findings.
+    fn observed_finding(&self, member: &Member, reported: &[Finding]) -> Option<Finding> {
+        let id = member.id;
         let has_newer_data = self.led.as_ref().is_some_and(|led| led.with_newer_data.contains(&id.0));
         let seen = |kind, what, remedy: &str| Finding::problem(kind, what, remedy).common();
-        findings.extend(match (self.role_of(member), self.lag_ms(member)) {
+        match (self.role_of(member), self.lag_ms(member)) {
             _ if has_newer_data => Some(seen(
                 Concern::NewerData,
                 format!("Server {id} has newer data than the leader, and may have the only copy."),
                 "Stop it now, and copy its data directories. Then see \"A server stays out\" in \
                  docs/troubleshooting.md.",
             )),
-            (NOT_CONNECTED, _) if self.has_full_disk(member) => Some(seen(
+            (Role::NotConnected, _) if self.has_full_disk(member) => Some(seen(
                 Concern::NotConnected,
                 format!("Server {id} is not connected. Its disk was full when it left."),
                 "Follow \"A full disk\" in docs/troubleshooting.md there. Never delete ringlog.*.",
             )),
-            (NOT_CONNECTED, _) => Some(seen(
+            (Role::NotConnected, _) => Some(seen(
                 Concern::NotConnected,
                 format!("Server {id} is not connected."),
                 &format!("`ringkeeper-cli events --member {id}` says why. Start it if it is down. Keep its data."),
             )),
-            ("leader", Some(ms)) if self.leader_silence_ms.is_some() => Some(
+            (Role::Leader, Some(ms)) if self.leader_silence_ms.is_some() => Some(
                 seen(
                     Concern::Hang,
                     format!("Server {id} leads, but has been silent for {:.1} s.", ms as f64 / 1000.0),
@@ -352,64 +359,63 @@ impl MembersView {
                 )
                 .problem_if(ms > LAG_PROBLEM_MS),
             ),
-            ("", _) if self.leader_silence_ms.is_some() => None,
-            ("", _) if self.has_leader => {
+            (Role::Unknown, _) if self.leader_silence_ms.is_some() => None,
+            (Role::Unknown, _) if self.has_leader => {
                 let remedy =
                     "The leader sends no status, as Apache's servers never do. Its `mntr` counts the followers.";
-                let unknown = Finding::remark(Concern::Other, format!("The state of server {id} is unknown."), remedy);
-                Some(Finding { is_unknown: true, ..unknown.common() })
+                Some(Finding::unknown(format!("The state of server {id} is unknown."), remedy).common())
             }
             (_, Some(ms)) if ms > LAG_MAX_MS => {
                 let what = format!("Server {id} is {:.1} s behind.", ms as f64 / 1000.0);
                 let remedy = "Check its process, its disk and its network. It drops out if the lag grows.";
                 Some(seen(Concern::Lag, what, remedy).problem_if(!self.lags_briefly(member)))
             }
-            (role, _) if self.is_catching_up(member) || role == LOOKING && id != self.me => {
+            (role, _) if self.is_catching_up(member) || role == Role::Looking && id != self.me => {
                 Some(seen(Concern::Lag, format!("Server {id} is catching up."), "Wait, or read its log."))
             }
             // A notice that would be too long has the disks, but no problems.
-            _ if self.has_full_disk(member) && !findings.iter().any(|it| it.kind == Concern::DiskSpace) => Some(seen(
+            _ if self.has_full_disk(member) && !reported.iter().any(|it| it.kind == Concern::DiskSpace) => Some(seen(
                 Concern::DiskSpace,
                 format!("Server {id} has little disk space."),
                 "Purge snapshots, or enlarge its disk.",
             )),
             _ => None,
-        });
-        findings
+        }
     }
 
-    fn member(&self, member: &Member) -> Value {
-        let addresses: Vec<String> = member.addresses.iter().map(|address| address.quorum().to_string()).collect();
+    fn describe(&self, member: &Member) -> status::Member {
         let status = self.status_of(member);
         let progress = self.progress_of(member).unwrap_or_default();
         let last = self.last_status_of(member);
         let with_disks = if self.has_full_disk(member) { last } else { status };
         let port = last.map(|status| status.client_port).filter(|port| *port >= 0);
         let client = port.map(|port| format!("{}:{port}", host_of(member)));
-        json!({
-            "id": member.id.0,
-            "is_this": member.id == self.me,
-            "votes": member.votes(),
-            "role": self.role_of(member),
-            "in_sync": self.is_in_sync(member),
-            "kind": self.kind_of(member),
-            "addresses": addresses,
-            "client_address": member.client.as_ref().map(ToString::to_string).or(client),
-            "zxid": status.map(|status| Zxid(status.zxid).to_string()),
-            "behind": progress.behind,
-            "lag_ms": self.lag_ms(member),
-            "ack_p50_ms": progress.ack_p50_ms,
-            "ack_p99_ms": progress.ack_p99_ms,
-            "disks": with_disks.map(|status| &status.disks),
-            "certificate_seconds_left": status.and_then(|status| status.certificate_seconds_left),
-            "connections": status.map(|status| status.connections),
-            "watches": status.and_then(|status| status.watches),
-            "uptime_ms": status.and_then(|status| status.uptime_ms),
-            "restore_window_seconds": status.and_then(|status| status.restore_window_seconds),
-            "release": status.map(|status| &status.version),
-            "admin_url": last.and_then(|status| status.admin.as_ref()).map(|place| admin_url(member, place)),
-            "console": status.and_then(|status| status.console.as_ref()).map(|place| console_of(member, place)),
-        })
+        status::Member {
+            id: Some(member.id.0),
+            is_this: member.id == self.me,
+            votes: Some(member.votes()),
+            role: self.role_of(member),
+            in_sync: self.is_in_sync(member),
+            kind: self.kind_of(member),
+            addresses: member.addresses.iter().map(|address| address.quorum().to_string()).collect(),
+            client_address: member.client.as_ref().map(ToString::to_string).or(client),
+            zxid: status.map(|status| Zxid(status.zxid).to_string()),
+            behind: progress.behind,
+            lag_ms: self.lag_ms(member),
+            ack_p50_ms: progress.ack_p50_ms,
+            ack_p99_ms: progress.ack_p99_ms,
+            disks: with_disks.map(|status| status.disks.iter().cloned().map(DiskView::Complete).collect()),
+            certificate_seconds_left: status.and_then(|status| status.certificate_seconds_left),
+            connections: status.map(|status| status.connections),
+            watches: status.and_then(|status| status.watches),
+            uptime_ms: status.and_then(|status| status.uptime_ms),
+            restore_window_seconds: status.and_then(|status| status.restore_window_seconds),
+            release: status.map(|status| status.version.clone()),
+            admin_url: last.and_then(|status| status.admin.as_ref()).map(|admin| admin_url(member, admin)),
+            console: status.and_then(|status| status.console.as_ref()).map(|admin| console_of(member, admin)),
+            since: None,
+            remote: None,
+        }
     }
 }
 
@@ -425,24 +431,25 @@ fn host_of(member: &Member) -> Host {
     member.addresses.first().map_or_else(|| Host::new("localhost"), |address| address.quorum().host)
 }
 
-fn admin_url(member: &Member, place: &ConsoleAddress) -> String {
-    let scheme = if place.secured { "https" } else { "http" };
-    format!("{scheme}://{}:{}", host_of(member), place.port)
+fn admin_url(member: &Member, admin: &AdminPort) -> String {
+    let scheme = if admin.secured { "https" } else { "http" };
+    format!("{scheme}://{}:{}", host_of(member), admin.port)
 }
 
-fn console_of(member: &Member, place: &ConsoleAddress) -> Value {
-    json!({"url": format!("{}/console/", admin_url(member, place)), "has_login": place.has_login})
+fn console_of(member: &Member, admin: &AdminPort) -> ConsoleLink {
+    ConsoleLink { url: format!("{}/console/", admin_url(member, admin)), has_login: admin.has_login }
 }
 
 #[cfg(test)]
 mod tests {
+    use ringkeeper_common::status::Disk;
+
     use super::*;
-    use crate::monitoring::members::Disk;
 
     /// Three servers in sync, as server 1 sees them. Server 3 leads.
     fn healthy() -> MembersView {
         let status = |role: &str| MemberStatus {
-            role: Some(role.to_owned()),
+            role: Some(Role::from(role)),
             disks: vec![Disk { dir: "/d".to_owned(), used: 0, free: 100, size: 100 }],
             segment_bytes: 10,
             ..MemberStatus::default()
@@ -509,7 +516,7 @@ mod tests {
         let problem = Some("Server 2 is not connected.");
         check(|view| view.led.as_mut().unwrap().learners.retain(|id, _| *id != 2), Some(0), problem);
         let was_leader = |view: &mut MembersView| {
-            view.statuses.get_mut(&ServerId(2)).unwrap().role = Some("leader".to_owned());
+            view.statuses.get_mut(&ServerId(2)).unwrap().role = Some(Role::Leader);
             view.led = None;
         };
         check(was_leader, Some(0), problem);
@@ -556,8 +563,9 @@ mod tests {
             view.led.as_mut().unwrap().present.remove(&2);
         };
         let view = check(leave, Some(0), Some("Server 2 is not connected. Its disk was full when it left."));
-        let shown = view.member(&view.members[1]);
-        assert_eq!((&shown["disks"][0]["free"], &shown["client_address"]), (&json!(0), &json!("zk2:2182")));
+        let shown = view.describe(&view.members[1]);
+        assert_eq!(shown.disks.unwrap()[0].free(), 0);
+        assert_eq!(shown.client_address.unwrap(), "zk2:2182");
     }
 
     #[test]
@@ -585,7 +593,7 @@ mod tests {
     #[test]
     fn apaches_servers_are_named_and_an_apache_leader_leaves_the_others_unknown() {
         let view = check(|view| drop(view.statuses.remove(&ServerId(2))), Some(1), None);
-        assert_eq!(view.kind_of(&view.members[1]), Some("Apache"));
+        assert_eq!(view.kind_of(&view.members[1]), Some(Implementation::Apache));
         let apache_leads = |view: &mut MembersView| {
             view.statuses.retain(|id, _| id.0 == 1);
             view.led = None;
@@ -593,7 +601,7 @@ mod tests {
         let view = check(apache_leads, None, None);
         assert_eq!(view.assess().remarks[0].what, "The state of server 2 is unknown.");
         let kinds: Vec<_> = view.members.iter().map(|member| view.kind_of(member)).collect();
-        assert_eq!(kinds, [Some("ringkeeper"), None, Some("Apache")]);
+        assert_eq!(kinds, [Some(Implementation::Ringkeeper), None, Some(Implementation::Apache)]);
         assert_eq!(view.assess().summary, "Server 3 leads.");
     }
 }

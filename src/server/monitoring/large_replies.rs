@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use ringkeeper_common::status::{Concern, Finding};
 use ringkeeper_core::cnxn::large_replies::{CLIENT_REPLY_BYTES_MAX, LARGE_REPLY_BYTES, ReplyKind};
 use ringkeeper_core::proto::client::perms;
 use ringkeeper_core::tree::{Tree, Znode, acl};
 use ringkeeper_core::types::Zxid;
 
-use super::finding::{Concern, Finding};
 use crate::config::Config;
 use crate::control::Control;
 use crate::telemetry::Report;

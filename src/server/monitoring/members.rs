@@ -6,15 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, UNIX_EPOCH};
 
+use ringkeeper_common::status::{AdminPort, Concern, Disk, Finding, Role};
 use ringkeeper_core::types::{ServerId, SessionId};
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_storage::journal::Event;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::finding::{self, Concern, Finding};
 use super::large_replies::ReplyCheck;
-use super::{Monitor, Sample, shared_settings};
+use super::{Monitor, Sample, finding, shared_settings};
 use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
@@ -41,7 +40,7 @@ const EVENTS_BYTES_MAX: usize = 32 << 10;
 #[serde(default)]
 pub struct MemberStatus {
     /// `None` while it serves no clients.
-    pub role: Option<String>,
+    pub role: Option<Role>,
     pub version: String,
     pub zxid: i64,
     pub connections: usize,
@@ -50,9 +49,9 @@ pub struct MemberStatus {
     pub uptime_ms: Option<u64>,
     /// -1 without a port for clients without TLS.
     pub client_port: i32,
-    pub console: Option<ConsoleAddress>,
+    pub console: Option<AdminPort>,
     /// Its AdminServer, with or without a console.
-    pub admin: Option<ConsoleAddress>,
+    pub admin: Option<AdminPort>,
     pub disks: Vec<Disk>,
     pub restore_window_seconds: Option<u64>,
     /// The size of its log segments. A disk with less free space is full.
@@ -81,24 +80,6 @@ pub struct MemberStatus {
     /// The newest of its journal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<Event>,
-}
-
-/// How to open a server's console.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ConsoleAddress {
-    pub port: u16,
-    pub secured: bool,
-    /// Without a login, only browsers on the same machine can open it.
-    pub has_login: bool,
-}
-
-/// A file system with data of a server.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Disk {
-    pub dir: String,
-    pub used: u64,
-    pub free: u64,
-    pub size: u64,
 }
 
 /// What only a leader knows.
@@ -238,7 +219,7 @@ impl Monitor {
         let certificates = self.config.ensemble.iter().flat_map(|it| &it.tls).flat_map(|tls| tls.source.identities());
         let certificate = certificates.min_by_key(|identity| (identity.is_pinned, identity.end));
         MemberStatus {
-            role: total.role.map(str::to_owned),
+            role: total.role.map(Role::from),
             version: VERSION.to_owned(),
             zxid: total.zxid.0,
             connections: total.connections,
@@ -274,17 +255,17 @@ impl Monitor {
     }
 
     /// How to open the console of this server, if it has one.
-    pub(crate) fn console_address(&self) -> Option<ConsoleAddress> {
+    pub(crate) fn console_address(&self) -> Option<AdminPort> {
         self.config.admin_server.as_ref()?.console.as_ref()?;
         self.admin_address()
     }
 
     /// The same for its AdminServer, with or without a console.
-    pub(super) fn admin_address(&self) -> Option<ConsoleAddress> {
+    pub(super) fn admin_address(&self) -> Option<AdminPort> {
         let admin = self.config.admin_server.as_ref()?;
         let has_login = admin.console.as_ref().is_some_and(|console| console.login.is_some());
         let port = Some(self.admin_port.load(Relaxed)).filter(|port| *port > 0)?;
-        Some(ConsoleAddress { port, secured: admin.tls.is_some(), has_login })
+        Some(AdminPort { port, secured: admin.tls.is_some(), has_login })
     }
 
     /// `None` unless this server leads, and its ordering shard has replied.
@@ -365,20 +346,9 @@ impl Monitor {
     /// The reply to `memb`: the ensemble as one JSON object in one line. Everybody may read it, so it names no
     /// directories.
     pub(crate) fn members_text(&self) -> String {
-        let mut ensemble = self.ensemble_now();
-        let mut dirs: Vec<String> = self.disks().into_iter().map(|disk| disk.dir).collect();
-        for member in ensemble.get_mut("members").and_then(Value::as_array_mut).into_iter().flatten() {
-            for disk in member["disks"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
-                dirs.extend(disk.remove("dir").and_then(|dir| dir.as_str().map(str::to_owned)));
-            }
-        }
-        for level in ["problems", "remarks"] {
-            for finding in ensemble[level].as_array_mut().into_iter().flatten() {
-                let what = finding["what"].as_str().unwrap_or_default().to_owned();
-                finding["what"] = dirs.iter().fold(what, |what, dir| what.replace(dir, "A data directory")).into();
-            }
-        }
-        format!("{ensemble}\n")
+        let mut status = self.status();
+        status.redact_dirs(self.disks().into_iter().map(|disk| disk.dir).collect());
+        serde_json::to_string(&status).expect("it has only texts as keys") + "\n"
     }
 }
 

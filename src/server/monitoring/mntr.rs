@@ -12,6 +12,7 @@ use std::fmt::{Display, Write as _};
 use std::time::Duration;
 
 use clap::ValueEnum as _;
+use ringkeeper_common::status::Concern;
 use ringkeeper_core::cnxn::{Counters, Latency, Namespace, QueueMetrics, Summary};
 use ringkeeper_core::types::ServerId;
 use ringkeeper_core::zab::effect::Mode;
@@ -20,7 +21,6 @@ use ringkeeper_storage::open::RecoveryTimes;
 use serde_json::Map;
 
 use super::ensemble::Assessment;
-use super::finding::Concern;
 use super::quotas::{Quotas, Sums};
 use crate::telemetry::metrics::{BackupCounts, LogReading};
 

@@ -10,12 +10,12 @@ use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::Relaxed;
 
 use ringkeeper_common::open_files::open_files_max;
+use ringkeeper_common::status::Finding;
 use ringkeeper_core::lock::Mutex;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
-use self::finding::Finding;
 use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;

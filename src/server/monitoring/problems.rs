@@ -4,13 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ringkeeper_common::open_files::open_files;
+use ringkeeper_common::status::{Concern, Disk, Finding};
 use ringkeeper_common::terminal::shell_word;
 use ringkeeper_storage::directory::LOST_WRITES;
 use ringkeeper_storage::history::purge::{self, Purger};
 use ringkeeper_storage::meta::identity;
 
-use super::finding::{Concern, Finding, span};
-use super::members::Disk;
+use super::finding::span;
 use super::{Monitor, Sample, dir_bytes};
 use crate::telemetry::cloned;
 use crate::telemetry::journal::restarts::Restart;
@@ -36,13 +36,6 @@ const CERTIFICATE_PROBLEM: (i64, i64) = (14 * DAY_SECONDS, 6);
 const LOOP_MIN: (usize, usize) = (3, 6);
 /// A loop is over after twice its period, but not before this time.
 const LOOP_OVER_MIN: Duration = Duration::from_secs(30);
-
-impl Disk {
-    /// Whether it has no room for another segment of the log.
-    pub(super) fn is_full(&self, segment_bytes: u64) -> bool {
-        self.free < segment_bytes
-    }
-}
 
 impl Monitor {
     pub(super) fn own_findings(&self, sample: &Sample, disks: &[Disk]) -> Vec<Finding> {

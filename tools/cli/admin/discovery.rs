@@ -10,10 +10,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs 
 use std::sync::Arc;
 use std::time::Duration;
 
+use ringkeeper_common::status::{Member, Status};
 use ringkeeper_tools::address::is_closed_by_server;
 use ringkeeper_tools::admin_server::{Connector, Reply};
 use rustls::ClientConfig;
-use serde_json::Value;
 
 use crate::client::{self, address::Server};
 use crate::parallel::in_parallel;
@@ -123,7 +123,7 @@ fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Opti
     let send_word = |word| client::send_word(server, tls, word, WORD_TIMEOUT);
     let own =
         |port, is_secured| Vec::from_iter((port > 0).then(|| Endpoint::of_member(&url(server, port, is_secured))));
-    let Ok(view) = serde_json::from_slice::<Value>(&send_word("memb")?) else {
+    let Some(status) = Status::parse(&send_word("memb")?) else {
         let mntr = String::from_utf8_lossy(&send_word("mntr")?).into_owned();
         let metric = |name: &str| mntr.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<i64>().ok());
         let is_secured = metric("zk_ringkeeper_admin_tls\t") == Some(1);
@@ -131,17 +131,17 @@ fn named_by(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Opti
     };
     // Behind NAT, the host in a member's own line is not an address of its machine.
     let is_here = Endpoint::new(&url(server, PORT, false)).is_on_this_machine();
-    let endpoint = |member: &Value| {
-        let url = member["admin_url"].as_str()?;
-        let is_queried_here = is_here && member["id"] == view["id"];
+    let endpoint = |member: &Member| {
+        let url = member.admin_url.as_ref()?;
+        let is_queried_here = is_here && member.is_this;
         Some(if is_queried_here { Endpoint::new(url).or_loopback() } else { Endpoint::of_member(url) })
     };
-    let members = view["members"].as_array().map_or(&[][..], Vec::as_slice);
+    let members = status.ensemble().map_or(&[][..], |view| &view.members);
     let endpoints: Vec<Endpoint> = in_parallel(members, endpoint).into_iter().flatten().collect();
     if !endpoints.is_empty() {
         return Ok(Some(endpoints));
     }
-    Ok(view.get("admin").map(|admin| own(admin["port"].as_i64().unwrap_or(0), admin["secured"] == true)))
+    Ok(Some(status.admin().map_or_else(Vec::new, |admin| own(admin.port.into(), admin.secured))))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::time::Duration;
 use clap::{CommandFactory as _, Parser};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use ringkeeper_common::status::Status;
 use ringkeeper_storage::journal::{Event, Filter, Gap, GapCause, merge};
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::times;
@@ -167,9 +168,10 @@ fn journal(members: &Members, missing: &mut Vec<String>, gaps: &mut Vec<Gap>) ->
 
 /// The servers of the connection string, and the members without diagnostics whose client port is known.
 fn client_ports(named: &str, diagnostics: &Responses) -> Vec<Server> {
-    let members =
-        diagnostics.responses.iter().filter_map(|response| response.body["status"]["members"].as_array()).flatten();
-    let others = members.filter(|member| !diagnostics.has(&member["id"])).filter_map(status::client_port_of);
+    let statuses = diagnostics.responses.iter().filter_map(|response| Status::from_json(&response.body["status"]));
+    let statuses: Vec<Status> = statuses.collect();
+    let members = statuses.iter().filter_map(Status::ensemble).flat_map(|view| &view.members);
+    let others = members.filter(|member| !diagnostics.has(&member.id.into())).filter_map(status::client_port_of);
     let named = Address::parse(named).into_iter().flat_map(|address| address.servers);
     let mut seen = BTreeSet::new();
     others.chain(named).filter(|server| seen.insert(server.to_string())).collect()

@@ -122,7 +122,7 @@ impl Console {
             "version": VERSION,
             "environment": environment(),
             "configuration": settings.collect::<String>(),
-            "status": self.monitor.ensemble_now(),
+            "status": self.monitor.status(),
             "metrics": self.monitor.metrics(Vec::new(), true).unwrap_or_else(|error| format!("# {error}\n")),
             "log": self.telemetry.journal.log_tail(),
         }))

@@ -79,7 +79,7 @@ impl Console {
             |change| json!({"time": change.at.0, "role": change.role, "leader": change.leader.map(|leader| leader.0)}),
         );
         let elections = self.telemetry.elections.lock().summary;
-        let mut fields = object(self.monitor.ensemble_now());
+        let mut fields = object(json!(self.monitor.status()));
         fields.extend(object(json!({
             "elections": {"count": elections.count, "mean_ms": rounded(elections.average()), "max_ms": elections.max},
             "changes": changes.collect::<Vec<_>>(),
