@@ -1,4 +1,4 @@
-//! Rules for the source: the modules that each module may use, and words that it must not contain.
+//! Rules for the source: the modules that each module may use, and words and forms that it must not contain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -386,6 +386,148 @@ fn nothing_is_left_over_from_debugging() {
         }
     }
     assert_none(&found, "left over");
+}
+
+/// The length of the comment, string or character literal at the start of `text`.
+fn literal_len(text: &str) -> Option<usize> {
+    let through = |from: usize, end: &str| Some(from + text[from..].find(end)? + end.len());
+    if text.starts_with("//") {
+        text.find('\n')
+    } else if text.starts_with("r#\"") {
+        through(3, "\"#")
+    } else if text.starts_with("r\"") {
+        through(2, "\"")
+    } else if text.starts_with("'\\") {
+        through(3, "'")
+    } else if text.starts_with('\'') {
+        // Without a closing quote, it is a lifetime.
+        text.char_indices().nth(2).filter(|(_, c)| *c == '\'').map(|(at, _)| at + 1)
+    } else if text.starts_with('"') {
+        let mut end = 1;
+        while *text.as_bytes().get(end)? != b'"' {
+            end += if text.as_bytes()[end] == b'\\' { 2 } else { 1 };
+        }
+        Some(end + 1)
+    } else {
+        None
+    }
+}
+
+/// The text without comments, strings and character literals. The lines keep their numbers.
+fn without_literals(mut text: &str) -> String {
+    let mut code = String::new();
+    while let Some(at) = text.find(['/', 'r', '\'', '"']) {
+        code.push_str(&text[..at]);
+        text = &text[at..];
+        match literal_len(text) {
+            Some(len) => {
+                code.extend(text[..len].matches('\n'));
+                text = &text[len..];
+            }
+            None => {
+                code.push_str(&text[..1]);
+                text = &text[1..];
+            }
+        }
+    }
+    code + text
+}
+
+/// The elements of the tuple at the start of `code`, and the code after it.
+fn tuple(code: &str) -> Option<(Vec<&str>, &str)> {
+    let code = code.strip_prefix('(')?;
+    let mut elements = Vec::new();
+    let mut start = 0;
+    let mut depth = 0;
+    for (at, c) in code.char_indices() {
+        match c {
+            ',' | ')' if depth == 0 => {
+                elements.push(code[start..at].trim());
+                start = at + 1;
+                if c == ')' {
+                    return (elements.len() > 1).then(|| (elements, &code[start..]));
+                }
+            }
+            '(' | '[' | '{' => depth += 1,
+            ')' | ']' | '}' => depth -= 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Whether `rest` assigns a tuple to `targets`. Swaps do not count, nor do matches such as `if let` and `let … else`.
+fn assigns_tuple(targets: &[&str], rest: &str) -> bool {
+    let rest = rest.strip_prefix(": ").and_then(tuple).map_or(rest, |(_types, rest)| rest);
+    let Some((values, rest)) = rest.strip_prefix(" =").map(str::trim_start).and_then(tuple) else { return false };
+    let is_swap = values.iter().enumerate().any(|(i, value)| targets.iter().take(i).any(|target| target == value));
+    !is_swap && rest.trim_start().starts_with([';', ',', '}', ')'])
+}
+
+/// The lines of formatted source that hide a step in another one, each with the remedy.
+fn hidden_steps(text: &str) -> Vec<(usize, &'static str)> {
+    let code = without_literals(text);
+    let line = |at: usize| code[..at].matches('\n').count() + 1;
+    let mut found = Vec::new();
+    for (form, remedy) in [(".filter(|_|", "use `if`"), (".for_each(", "use `for`")] {
+        found.extend(code.match_indices(form).map(|(at, _)| (line(at), remedy)));
+    }
+    for (at, _) in code.match_indices('(') {
+        let is_call = code[..at].ends_with(|c: char| c.is_alphanumeric() || "_!?>)]".contains(c));
+        if is_call {
+            continue;
+        }
+        let Some((elements, rest)) = tuple(&code[at..]) else { continue };
+        let is_type = code[..at].ends_with(": ");
+        if !is_type && assigns_tuple(&elements, rest) {
+            found.push((line(at), "assign one value per statement"));
+        }
+        if elements.iter().any(|element| element.contains(".await") && !has_word(element, "async")) {
+            found.push((line(at), "await before the tuple"));
+        }
+    }
+    found
+}
+
+#[test]
+fn a_statement_takes_one_step() {
+    let mut found = Vec::new();
+    for source in ["src", "tools"].into_iter().flat_map(sources) {
+        for (number, remedy) in hidden_steps(&source.text) {
+            found.push(format!("{}:{number}: {remedy}", source.path));
+        }
+    }
+    assert_none(&found, "steps are hidden");
+}
+
+#[test]
+fn each_form_of_a_hidden_step_is_found() {
+    // Quotes and brackets that must not hide the code after them.
+    let literals = r##"f::<'a>('"', '\'', '(', "\"(", r"\", r#"""#); // ""##;
+    for (code, remedy) in [
+        ("let (a, mut b) = (f(1, 2), \")\");", "assign one value per statement"),
+        ("let (a, b): (u8, u8) = (1, 2);", "assign one value per statement"),
+        ("(self.a, self.b) =\n    (1, 2);", "assign one value per statement"),
+        ("None => (a, b) = (1, 2),", "assign one value per statement"),
+        ("Ok((a, b().await?))", "await before the tuple"),
+        ("last.filter(|_| is_granted)", "use `if`"),
+        ("ids.iter().for_each(start);", "use `for`"),
+    ] {
+        assert_eq!(hidden_steps(&format!("{literals}\n{code}")), [(2, remedy)], "{code}");
+    }
+    for code in [
+        "(a, b) = (b, a);",
+        "let (a, b) = pair();",
+        "let pair: (u8, u8) = (1, 2);",
+        "if let (Some(a), Some(b)) = (a(), b()) {}",
+        "let (Some(a), Some(b)) = (a(), b()) else { return };",
+        "f(a, b().await);",
+        "(a, spawn(async { b().await }))",
+        "paths.iter().try_for_each(remove)?;",
+        "f(\"(a, b) = (1, 2);\"); // ids.for_each(start)\n",
+    ] {
+        assert_eq!(hidden_steps(code), [], "{code}");
+    }
 }
 
 #[test]
