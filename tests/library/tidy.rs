@@ -531,6 +531,31 @@ fn each_form_of_a_hidden_step_is_found() {
 }
 
 #[test]
+fn types_of_one_module_have_different_names() {
+    /// Each state machine and each command has its own, as each module of the standard library has an `Error`.
+    const CONVENTIONAL: [&str; 6] = ["Action", "Arguments", "Effect", "Event", "Options", "Settings"];
+    let mut files: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let sources = ["src", "tools"].into_iter().flat_map(sources);
+    // The simulated runtime replaces the real one's types, under their names.
+    for source in sources.filter(|source| !source.path.contains("/tests/") && !source.path.contains("/simulated/")) {
+        let module = if source.layer().is_some() { source.names()[0].to_owned() } else { source.module() };
+        for (_, line) in source.code() {
+            let mut words =
+                line.split([' ', '<', '(', ';', ':']).skip_while(|word| *word == "pub" || word.ends_with(')'));
+            if let (Some("struct" | "enum" | "trait"), Some(name)) = (words.next(), words.next())
+                && !CONVENTIONAL.contains(&name)
+            {
+                files.entry(format!("{module}::{name}")).or_default().insert(source.path.clone());
+            }
+        }
+    }
+    assert!(files.contains_key("zab::Leader"), "types are found");
+    let shared = files.iter().filter(|(_, files)| files.len() > 1);
+    let found: Vec<String> = shared.map(|(name, files)| format!("{name}: {files:?}")).collect();
+    assert_none(&found, "types share a name");
+}
+
+#[test]
 fn no_file_is_dead() {
     // The test begins with these crate roots, and follows their module declarations.
     let roots = [
