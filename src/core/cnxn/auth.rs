@@ -114,10 +114,10 @@ impl AuthPacket<'_> {
         }
         let login = self.auth?;
         let what = match str::from_utf8(login) {
-            _ if is_empty_login(login) => "is empty, so it gets no identity, unlike in ringkeeper 0.3 and Apache",
+            _ if is_empty_login(login) => "is empty, so it gets no identity, unlike in Apache",
             _ if login.is_ascii() => return None,
             Ok(_) => "is not ASCII, so it had another identity if Apache ran without UTF-8",
-            Err(_) => "is not UTF-8, so it had another identity in ringkeeper 0.3 and Apache",
+            Err(_) => "is not UTF-8, so it had another identity in Apache",
         };
         // Credentials without a colon may be only a password.
         let text = String::from_utf8_lossy(login);
