@@ -112,8 +112,8 @@ fn packet(rest: &mut &[u8]) -> Packet {
                     16 => PeerKind::Apache3_4,
                     _ => PeerKind::Ringkeeper,
                 },
-                knows_keeper: shape & 64 == 64,
                 knows_batches: shape & 128 == 128,
+                process: u64::from(shape & 64),
             };
             Some(info.encode())
         }

@@ -52,8 +52,8 @@ fn first_word(sid: i64) -> Vec<u8> {
         protocol_version: PROTOCOL_VERSION,
         config_version: 0,
         kind: PeerKind::Apache,
-        knows_keeper: false,
         knows_batches: false,
+        process: 0,
     };
     encoded_packet(&Packet::with(PacketKind::FollowerInfo, Zxid::ZERO, info.encode()))
 }

@@ -19,15 +19,13 @@ use crate::types::{Epoch, ServerId};
 const RINGKEEPER: i32 = i32::from_be_bytes(*b"ring");
 /// The feature bit of the failure detector.
 const DETECTOR: i32 = 1;
-/// The feature bit of a server that relays grants.
+/// The feature bit of a server that relays grants. Every server with the detector does.
 const RELAY: i32 = 2;
 /// The feature bit of the data guard.
 const GUARD: i32 = 4;
 const STANDING: i32 = 9;
-/// The kind of a frame that grants a lease. Only a learner whose request has a token gets one.
+/// The kind of a frame that grants a lease.
 const GRANT: i32 = 7;
-/// The kind of a frame that 0.3.0 sends to every server with [`RELAY`].
-const RECEIPTS: i32 = 8;
 
 /// A leader, and the epoch in which it is established.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,9 +95,9 @@ pub fn decode_grant(frame: &[u8]) -> Option<(ServerId, Token)> {
     Some((ServerId(reader.long().ok()?), token))
 }
 
-/// Whether this is a frame of an earlier release, which is ignored without a warning.
-pub fn is_obsolete(frame: &[u8]) -> bool {
-    body(frame, RECEIPTS).is_some()
+/// Whether this frame is one of ringkeeper's own, of any kind.
+pub fn is_own_frame(frame: &[u8]) -> bool {
+    frame.starts_with(&RINGKEEPER.to_be_bytes())
 }
 
 /// The rest of a frame of this kind.
@@ -122,7 +120,7 @@ pub fn announce(has_detector: bool, standing: Option<&Standing>, out: &mut Vec<u
 
 /// The standing in the bytes after a notification.
 pub fn announced_standing(trailer: &[u8]) -> Option<Standing> {
-    if !has_feature(trailer, GUARD) {
+    if !announces_guard(trailer) {
         return None;
     }
     Standing::decode(trailer.get(8..)?)
@@ -145,9 +143,9 @@ pub fn is_announced(trailer: &[u8]) -> bool {
     has_feature(trailer, DETECTOR)
 }
 
-/// Whether they announce a server that relays grants.
-pub fn relays(trailer: &[u8]) -> bool {
-    has_feature(trailer, RELAY)
+/// Whether they announce the data guard.
+pub fn announces_guard(trailer: &[u8]) -> bool {
+    has_feature(trailer, GUARD)
 }
 
 fn has_feature(trailer: &[u8], feature: i32) -> bool {
@@ -186,6 +184,7 @@ mod tests {
         };
         check(&frame, false);
         announce(true, None, &mut frame);
+        assert!(frame.ends_with(b"ring\0\0\0\x03"));
         check(&frame, true);
     }
 }

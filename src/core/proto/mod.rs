@@ -16,3 +16,6 @@ pub mod standing;
 pub mod txn;
 
 pub use error::ErrorCode;
+
+/// Ends each message about a peer whose release is too old for this one.
+pub const UPGRADE_STEP: &str = "Upgrade the whole ensemble to ringkeeper 0.7.0 first, and then to this release";

@@ -7,9 +7,11 @@
 pub mod lease;
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 
+use super::UPGRADE_STEP;
 use super::client::Id;
 use super::frame::Request;
 use super::op::OpCode;
@@ -24,8 +26,8 @@ pub enum PacketKind {
     Request = 1,
     /// Leader: a transaction to log and acknowledge.
     Proposal = 2,
-    /// Learner: the transaction is durable here. With counter 0, the whole history is. To a leader with
-    /// [`Features::batches`], this also covers all earlier ones.
+    /// Learner: the transaction is durable here. With counter 0, the whole history is. To a leader that sends
+    /// [`Features`], this also covers all earlier ones.
     ///
     /// Leader, to a follower that [knows batches](LearnerInfo::knows_batches): the transactions up to this one are
     /// durable here, and the two servers are a quorum.
@@ -66,7 +68,7 @@ pub enum PacketKind {
     /// Leader: it stops with everything committed, and names its successor. Only between ringkeeper servers: a learner
     /// announces its support in its first packet. The number is "ring".
     HandOver = 0x7269_6e67,
-    /// Learner: writes of one session, for a leader with [`Features::writes`]. The data is the session, and then the
+    /// Learner: writes of one session, for a leader that sends [`Features`]. The data is the session, and then the
     /// requests in the frames of a client. Each of them writes znodes.
     Writes = 0x7269_6e68,
 }
@@ -259,7 +261,8 @@ pub enum PeerKind {
     /// Apache 3.4, which sends no version of the configuration.
     Apache3_4,
     Apache,
-    /// Every release understands [`PacketKind::HandOver`], and can follow its leader into another epoch.
+    /// It understands [`PacketKind::HandOver`], [`Features`] and the requests of ClickHouse's Keeper, and can follow
+    /// its leader into another epoch.
     Ringkeeper,
 }
 
@@ -278,112 +281,102 @@ pub struct LearnerInfo {
     /// The version of the learner's active configuration.
     pub config_version: i64,
     pub kind: PeerKind,
-    /// Whether the learner's clients may use the requests of ClickHouse's Keeper. The leader then adds its
-    /// [`Features`] to UPTODATE and to each PING.
-    pub knows_keeper: bool,
     /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
     pub knows_batches: bool,
+    /// A number that differs between the processes of a ringkeeper server. 0 for Apache.
+    pub process: u64,
 }
 
-/// Marks ringkeeper's part after Apache's [`LearnerInfo`]: "ring". A bit set of features follows. Bit 32 is
-/// reserved: leaders of 0.3.0 send it.
+/// Why a learner is refused at its first packet.
+#[derive(PartialEq, Eq, Debug)]
+pub enum LearnerInfoError {
+    Malformed(DecodeError),
+    /// ringkeeper's part lacks the process. Such releases use other rules for batches, leases and fences.
+    OldRelease,
+}
+
+impl From<DecodeError> for LearnerInfoError {
+    fn from(error: DecodeError) -> LearnerInfoError {
+        LearnerInfoError::Malformed(error)
+    }
+}
+
+impl fmt::Display for LearnerInfoError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LearnerInfoError::Malformed(error) => write!(f, "its first packet cannot be read: {error}"),
+            LearnerInfoError::OldRelease => write!(f, "its release of ringkeeper is too old. {UPGRADE_STEP}"),
+        }
+    }
+}
+
+/// Marks ringkeeper's part after Apache's [`LearnerInfo`]: "ring". A bit set of features follows. Bit 32 is reserved.
 const RINGKEEPER: i32 = 0x7269_6e67;
-const FEATURE_LEADER_TRANSFER: i32 = 1;
-const FEATURE_EPOCH_ROLLOVER: i32 = 2;
-const FEATURE_KEEPER: i32 = 4;
-const FEATURE_BATCHES: i32 = 8;
-const FEATURE_WRITES: i32 = 16;
-/// A learner announces this in place of [`FEATURE_BATCHES`]. Leaders that know only that one let a follower commit
-/// without COMMIT, and may truncate such a transaction later.
-const FEATURE_SAFE_BATCHES: i32 = 256;
+/// Every learner sends these bits: leader transfer (1), epoch rollover (2) and Keeper's requests (4).
+const LEARNER_FEATURES: i32 = 1 | 2 | 4;
+/// Every leader sends these bits: batched ACKs (8) and WRITES (16).
+const LEADER_FEATURES: i32 = 8 | 16;
+/// See [`Features::keeper_everywhere`].
+const FEATURE_KEEPER_EVERYWHERE: i32 = 4;
+/// See [`LearnerInfo::knows_batches`].
+const FEATURE_BATCHED_COMMITS: i32 = 256;
 
 impl LearnerInfo {
-    /// Apache's 20 bytes, and ringkeeper's 8.
+    /// Apache's 20 bytes, and ringkeeper's 16.
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(28);
+        let mut out = Vec::with_capacity(36);
         out.put_long(self.sid);
         out.put_int(self.protocol_version);
         if self.kind != PeerKind::Apache3_4 {
             out.put_long(self.config_version);
         }
-        let feature = |known, feature| if known { feature } else { 0 };
-        let features = FEATURE_LEADER_TRANSFER
-            | FEATURE_EPOCH_ROLLOVER
-            | feature(self.knows_keeper, FEATURE_KEEPER)
-            | feature(self.knows_batches, FEATURE_SAFE_BATCHES);
         if self.kind == PeerKind::Ringkeeper {
+            let batches = if self.knows_batches { FEATURE_BATCHED_COMMITS } else { 0 };
             out.put_int(RINGKEEPER);
-            out.put_int(features);
+            out.put_int(LEARNER_FEATURES | batches);
+            out.put_long(self.process as i64);
         }
         out.into()
     }
 
-    /// The same, followed by a number that differs between the processes of a server.
-    pub fn encode_for(&self, process: u64) -> Bytes {
-        [&self.encode()[..], &process.to_be_bytes()].concat().into()
-    }
-
-    /// That number, if the learner has sent one.
-    pub fn process(bytes: &[u8]) -> Option<u64> {
-        Some(u64::from_be_bytes(*bytes.get(28..)?.first_chunk()?))
-    }
-
-    /// Reads the fields that are there: old learners send fewer.
-    pub fn decode(bytes: &[u8]) -> Result<LearnerInfo, DecodeError> {
+    /// Reads the fields that are there: older releases of Apache send fewer.
+    pub fn decode(bytes: &[u8]) -> Result<LearnerInfo, LearnerInfoError> {
         let mut r = Reader::new(bytes);
         let sid = r.long()?;
         let protocol_version = if r.rest().len() >= 4 { r.int()? } else { 0 };
         let config_version = if r.rest().len() >= 8 { r.long()? } else { 0 };
-        let is_ringkeeper = r.rest().len() >= 8 && r.int()? == RINGKEEPER;
-        let features = if is_ringkeeper { r.int()? } else { 0 };
-        let knows = |feature| features & feature != 0;
-        let kind = match bytes.len() {
-            12 => PeerKind::Apache3_4,
-            _ if knows(FEATURE_LEADER_TRANSFER) && knows(FEATURE_EPOCH_ROLLOVER) => PeerKind::Ringkeeper,
-            _ => PeerKind::Apache,
-        };
-        let knows_keeper = knows(FEATURE_KEEPER);
-        let knows_batches = knows(FEATURE_BATCHES | FEATURE_SAFE_BATCHES);
-        Ok(LearnerInfo { sid, protocol_version, config_version, kind, knows_keeper, knows_batches })
+        let kind = if bytes.len() == 12 { PeerKind::Apache3_4 } else { PeerKind::Apache };
+        let mut info = LearnerInfo { sid, protocol_version, config_version, kind, knows_batches: false, process: 0 };
+        if r.int() == Ok(RINGKEEPER) {
+            info.kind = PeerKind::Ringkeeper;
+            info.knows_batches = r.int()? & FEATURE_BATCHED_COMMITS != 0;
+            info.process = r.long().map_err(|_| LearnerInfoError::OldRelease)? as u64;
+        }
+        Ok(info)
     }
 }
 
-/// What a ringkeeper leader says about itself in UPTODATE and in each PING. Apache's leader says nothing.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+/// What a ringkeeper leader says about itself in UPTODATE and in each PING. Such a leader takes batched ACKs and
+/// [`PacketKind::Writes`]. Apache's leader and observer masters say nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Features {
     /// Whether all its learners know the requests of ClickHouse's Keeper. The leader does.
     pub keeper_everywhere: bool,
-    /// Whether one ACK is enough for all transactions up to it.
-    pub batches: bool,
-    /// Whether it understands [`PacketKind::Writes`].
-    pub writes: bool,
 }
 
 impl Features {
     /// "ring", then the set of features.
     pub fn encode(self) -> Bytes {
-        let feature = |has, feature| if has { feature } else { 0 };
-        let mut out = Vec::with_capacity(8);
-        out.put_int(RINGKEEPER);
-        out.put_int(
-            feature(self.keeper_everywhere, FEATURE_KEEPER)
-                | feature(self.batches, FEATURE_BATCHES)
-                | feature(self.writes, FEATURE_WRITES),
-        );
-        out.into()
+        let keeper = if self.keeper_everywhere { FEATURE_KEEPER_EVERYWHERE } else { 0 };
+        [RINGKEEPER, LEADER_FEATURES | keeper].map(i32::to_be_bytes).concat().into()
     }
 
     /// `None` if the leader has sent nothing of that kind.
     pub fn decode(data: Option<&[u8]>) -> Option<Features> {
         let mut r = Reader::new(data?);
         let is_ringkeeper = r.int().ok()? == RINGKEEPER;
-        let features = r.int().ok()?;
-        let has = |feature| features & feature != 0;
-        is_ringkeeper.then(|| Features {
-            keeper_everywhere: has(FEATURE_KEEPER),
-            batches: has(FEATURE_BATCHES),
-            writes: has(FEATURE_WRITES),
-        })
+        let keeper_everywhere = r.int().ok()? & FEATURE_KEEPER_EVERYWHERE != 0;
+        is_ringkeeper.then_some(Features { keeper_everywhere })
     }
 }
 
@@ -398,7 +391,7 @@ pub struct TreeDigest {
 impl TreeDigest {
     /// "ring", no features, the zxid and the digest.
     pub fn encode(&self) -> Bytes {
-        self.append_to(&Features::default().encode())
+        self.append_to([RINGKEEPER, 0].map(i32::to_be_bytes).as_flattened())
     }
 
     /// Appends the digest to encoded [`Features`].
@@ -641,8 +634,8 @@ mod tests {
             protocol_version: PROTOCOL_VERSION,
             config_version: 0x1_0000_0000,
             kind: PeerKind::Apache,
-            knows_keeper: false,
             knows_batches: false,
+            process: 0,
         };
         check(
             &Packet::with(PacketKind::FollowerInfo, Zxid(0x1_0000_0000), info.encode()),
@@ -705,17 +698,17 @@ mod tests {
             protocol_version: PROTOCOL_VERSION,
             config_version: 3,
             kind: PeerKind::Ringkeeper,
-            knows_keeper: true,
             knows_batches: true,
+            process: 9,
         };
         let whole = info.encode();
+        assert_eq!(whole, unhex("0000000000000007 00010000 0000000000000003 72696e67 00000107 0000000000000009"));
         assert_eq!(LearnerInfo::decode(&whole), Ok(info));
         // Like Apache's: the rest of the record is the same.
-        let apaches = LearnerInfo { kind: PeerKind::Apache, knows_keeper: false, knows_batches: false, ..info };
+        let apaches = LearnerInfo { kind: PeerKind::Apache, knows_batches: false, process: 0, ..info };
         assert_eq!(LearnerInfo::decode(&whole[..20]), Ok(apaches));
         for one in [
             LearnerInfo { kind: PeerKind::Apache3_4, config_version: 0, ..apaches },
-            LearnerInfo { knows_keeper: false, ..info },
             LearnerInfo { knows_batches: false, ..info },
             apaches,
         ] {
@@ -728,19 +721,11 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_may_truncate_sees_no_batches() {
-        let released = unhex("0000000000000007 00010000 0000000000000003 72696e67 0000000f");
-        let info = LearnerInfo::decode(&released).unwrap();
-        assert!(info.knows_batches);
-        assert_eq!(info.encode()[24..], 0x107_i32.to_be_bytes(), "such a leader looks only at bit 8");
-    }
-
-    #[test]
     fn a_leader_announces_its_features() {
-        for bits in 0..8 {
-            let [keeper_everywhere, batches, writes] = [1, 2, 4].map(|bit| bits & bit != 0);
-            let features = Features { keeper_everywhere, batches, writes };
+        for (keeper_everywhere, hex) in [(false, "72696e67 00000018"), (true, "72696e67 0000001c")] {
+            let features = Features { keeper_everywhere };
             let data = features.encode();
+            assert_eq!(data, unhex(hex));
             assert_eq!(Features::decode(Some(&data)), Some(features));
             assert_eq!(Features::decode(Some(&data[..7])), None);
         }

@@ -8,8 +8,6 @@
 //! position      int epoch  long zxid
 //! start         int epoch  long zxid before it  long leader's process
 //! ```
-//!
-//! Release 0.4 ends before the lineage.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -199,7 +197,7 @@ impl Standing {
         let process = r.long().ok()? as u64;
         let count = usize::try_from(r.int().ok()?).ok().filter(|count| *count <= ENSEMBLE_NUMBERS_MAX)?;
         let numbers = (0..count).map(|_| Some(r.long().ok()? as u64)).collect::<Option<_>>()?;
-        let mut standing = Standing {
+        Some(Standing {
             process,
             ensemble: EnsembleId { numbers, is_bound: r.bool().ok()?, origin: Zxid(r.long().ok()?) },
             trust: Trust::ALL.get(r.int().ok()? as usize).copied().unwrap_or(Trust::Incomplete),
@@ -209,19 +207,19 @@ impl Standing {
             committed: Position::decode(r)?,
             leader: Some((ServerId(r.long().ok()?), r.long().ok()? as u64)).filter(|it| it.0 != ServerId::NOBODY),
             remembered: r.bool().ok()?.then_some(Position::decode(r)?),
-            ..Standing::default()
-        };
-        if !r.rest().is_empty() {
-            let count = usize::try_from(r.int().ok()?).ok().filter(|count| *count <= STARTS_MAX)?;
-            let start = |_| {
-                let Position { epoch, zxid: after } = Position::decode(r)?;
-                Some(EpochStart { epoch, after, leader: r.long().ok()? as u64 })
-            };
-            standing.lineage = (0..count).map(start).collect::<Option<_>>()?;
-            standing.data_dir = r.required_string().ok()?.replace(char::is_control, "?").into();
-        }
-        Some(standing)
+            lineage: decode_lineage(r)?,
+            data_dir: r.required_string().ok()?.replace(char::is_control, "?").into(),
+        })
     }
+}
+
+fn decode_lineage(r: &mut Reader<'_>) -> Option<Lineage> {
+    let count = usize::try_from(r.int().ok()?).ok().filter(|count| *count <= STARTS_MAX)?;
+    let start = |_| {
+        let Position { epoch, zxid: after } = Position::decode(r)?;
+        Some(EpochStart { epoch, after, leader: r.long().ok()? as u64 })
+    };
+    (0..count).map(start).collect()
 }
 
 #[cfg(test)]
@@ -251,11 +249,8 @@ mod tests {
             };
             let mut bytes = Vec::new();
             standing.encode(&mut bytes);
-            let of_0_4 = 80 + 8 * numbers;
-            assert_eq!(bytes.len(), of_0_4 + 33);
-            assert!((0..bytes.len()).all(|len| len == of_0_4 || Standing::decode(&bytes[..len]).is_none()));
-            let short = Standing { lineage: Lineage::default(), data_dir: "".into(), ..standing.clone() };
-            assert_eq!(Standing::decode(&bytes[..of_0_4]), (numbers <= ENSEMBLE_NUMBERS_MAX).then_some(short));
+            assert_eq!(bytes.len(), 113 + 8 * numbers);
+            assert!((0..bytes.len()).all(|len| Standing::decode(&bytes[..len]).is_none()));
             bytes.push(1);
             assert_eq!(Standing::decode(&bytes), (numbers <= ENSEMBLE_NUMBERS_MAX).then_some(standing));
         }

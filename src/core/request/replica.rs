@@ -442,11 +442,8 @@ impl Replica {
             is_ignored |= self.holds_clients();
         }
         let answered = if is_ignored { None } else { self.answered(header, txn) };
-        match txn {
-            Txn::CloseSession { .. } => self.forget_fence(header.session),
-            _ if is_ignored => {}
-            _ if answered.is_none() => self.note_unrequested(logged),
-            _ => {}
+        if !is_ignored && answered.is_none() && !matches!(txn, Txn::CloseSession { .. }) {
+            self.note_unrequested(logged);
         }
         let to_requester = |(cnxn, capture)| Requester::new(cnxn, header.cxid, capture, self.data_tree.tree());
         let requester = answered.map_or_else(Requester::default, to_requester);

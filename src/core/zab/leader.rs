@@ -176,8 +176,7 @@ struct LearnerHandler {
     /// This server's tree when it sent the history.
     tree: Option<TreeDigest>,
     kind: PeerKind,
-    /// Whether the learner knows the requests of ClickHouse's Keeper.
-    knows_keeper: bool,
+
     /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
     knows_batches: bool,
     /// Whether the learner has sent requests since the last proposal.
@@ -386,8 +385,8 @@ impl Leader {
     /// The data of UPTODATE and PING for a learner, if it understands them.
     fn features_for(&self, link: LearnerLinkId) -> Option<Bytes> {
         let keeper_everywhere = self.keeper_support() == KeeperSupport::Everywhere;
-        let knows_keeper = self.learners.get(&link).is_some_and(|learner| learner.knows_keeper);
-        knows_keeper.then(|| Features { keeper_everywhere, batches: true, writes: true }.encode())
+        let is_ringkeeper = self.learners.get(&link).is_some_and(|learner| !learner.kind.is_apache());
+        is_ringkeeper.then(|| Features { keeper_everywhere }.encode())
     }
 
     /// Sizes of the last, the smallest and the largest proposal since the election, in bytes.
@@ -450,7 +449,7 @@ impl Leader {
             synced_to: Zxid::ZERO,
             tree: None,
             kind: PeerKind::Apache,
-            knows_keeper: false,
+
             knows_batches: false,
             has_new_requests: false,
             awaits: Zxid::ZERO,

@@ -254,10 +254,10 @@ impl Learner {
             protocol_version: quorum::PROTOCOL_VERSION,
             config_version: learner.view.current().version(),
             kind: PeerKind::Ringkeeper,
-            knows_keeper: true,
             knows_batches: learner.knows_batches(),
+            process: settings.observing.seed,
         };
-        learner.send(&Packet::with(kind, epochs.accepted.zxid(), info.encode_for(settings.observing.seed)), out);
+        learner.send(&Packet::with(kind, epochs.accepted.zxid(), info.encode()), out);
         learner
     }
 
@@ -1118,9 +1118,9 @@ impl Learner {
         }
         self.send(&Packet::bare(PacketKind::Ack, self.epoch.zxid()), out);
         self.stage = Stage::Serving;
-        let leader_knows = Features::decode(packet.data.as_deref()).unwrap_or_default();
-        self.in_batches = leader_knows.batches && self.knows_batches();
-        self.takes_writes = leader_knows.writes;
+        let has_features = Features::decode(packet.data.as_deref()).is_some();
+        self.in_batches = has_features && self.knows_batches();
+        self.takes_writes = has_features;
         state.replica.follows_3_4 = self.follows_3_4;
         out.established = true;
         if planted::is(Bug::PendingLostAtUpToDate) {
@@ -1219,7 +1219,7 @@ fn config(text: Option<&[u8]>) -> Result<QuorumVerifier, Reason> {
 /// What the leader says about the requests of ClickHouse's Keeper. Apache's leader says nothing.
 fn keeper_support(packet: &Packet) -> KeeperSupport {
     match Features::decode(packet.data.as_deref()) {
-        Some(Features { keeper_everywhere: true, .. }) => KeeperSupport::Everywhere,
+        Some(Features { keeper_everywhere: true }) => KeeperSupport::Everywhere,
         Some(_) => KeeperSupport::Leader,
         None => KeeperSupport::Nowhere,
     }

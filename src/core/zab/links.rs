@@ -29,6 +29,7 @@
 use std::collections::BTreeMap;
 
 use super::quorum::{HostPort, QuorumView};
+use crate::proto::UPGRADE_STEP;
 use crate::proto::election::{HELLO_ADDRESS_BYTES_MAX, Hello, HelloVersion, Notification, ServerState};
 use crate::proto::frame;
 use crate::proto::heartbeat::{self, Heartbeat, HeartbeatKind};
@@ -180,8 +181,8 @@ struct ElectionLink {
     is_standing_due: bool,
     /// Whether the peer has sent a standing on this connection.
     takes_standings: bool,
-    /// Whether the peer has announced on this connection that it relays grants.
-    relays: bool,
+    /// Whether the log says that the peer on this connection is too old.
+    is_reported_old: bool,
     /// Whether the peer has announced the failure detector on this connection.
     takes_heartbeats: bool,
     /// Whether its last notification, on any connection, came without that announcement.
@@ -282,7 +283,8 @@ impl Links {
             }
             Event::SendGrant(to, token) => self.send_grant(to, token, effects),
             Event::RelayGrant(to, token) => {
-                let is_relay = |id: ServerId, peer: &ElectionLink| peer.relays && id != to && self.view.is_voter(id);
+                let is_relay =
+                    |id: ServerId, peer: &ElectionLink| peer.takes_heartbeats && id != to && self.view.is_voter(id);
                 for (_, peer) in self.peers.iter_mut().filter(|(id, peer)| is_relay(**id, peer)) {
                     peer.grants.insert(to, token);
                     peer.write_next(self.has_detector, effects);
@@ -454,16 +456,24 @@ impl Links {
                 self.send_grant(learner, token, effects);
                 return;
             }
-            None if heartbeat::is_obsolete(payload) => return,
+            None if heartbeat::is_own_frame(payload) => {
+                peer.report_old_release(from);
+                return;
+            }
             None => {}
         }
         match Notification::decode_with_trailer(payload) {
             Ok((notification, trailer)) => {
+                let standing = heartbeat::announced_standing(trailer);
+                if standing.is_none() && heartbeat::announces_guard(trailer) {
+                    // Without its standing, a server whose data is in doubt would count as intact.
+                    peer.report_old_release(from);
+                    return;
+                }
                 let has_detector = heartbeat::is_announced(trailer);
                 peer.takes_heartbeats = has_detector;
                 peer.lacks_detector = !has_detector;
-                peer.relays = heartbeat::relays(trailer);
-                let standing = heartbeat::announced_standing(trailer);
+
                 peer.takes_standings = standing.is_some();
                 if let Some(standing) = standing {
                     effects.push(Effect::ReceivedStanding(from, Box::new(standing)));
@@ -562,7 +572,7 @@ impl Links {
         peer.writing = false;
         peer.next = None;
         peer.takes_heartbeats = false;
-        peer.relays = false;
+        peer.is_reported_old = false;
         (peer.heartbeats, peer.grants, peer.takes_standings, peer.is_standing_due) = Default::default();
         self.owners.remove(&link);
         Some(link)
@@ -647,6 +657,14 @@ impl Links {
 }
 
 impl ElectionLink {
+    /// Logs once per connection that a message of ringkeeper's cannot be read.
+    fn report_old_release(&mut self, id: ServerId) {
+        if !self.is_reported_old {
+            self.is_reported_old = true;
+            tracing::error!("Ignoring messages of server {id}, whose release is too old. {UPGRADE_STEP}");
+        }
+    }
+
     /// Writes the next waiting message, unless one is being written. `has_detector`: this server announces it.
     fn write_next(&mut self, has_detector: bool, effects: &mut Vec<Effect>) {
         if self.writing {
@@ -689,4 +707,58 @@ fn hello(my_id: ServerId, view: &QuorumView, multi_address: bool) -> Hello {
     }
     let version = if multi_address { HelloVersion::V2 } else { HelloVersion::V1 };
     Hello { version, sid: my_id, addresses }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::jute::Write as _;
+    use crate::proto::election::Vote;
+    use crate::types::Zxid;
+    use crate::zab::quorum::QuorumVerifier;
+
+    const LINK: ElectionLinkId = ElectionLinkId(1);
+    const PEER: ServerId = ServerId(2);
+
+    /// Server 1, connected to [`PEER`].
+    fn connected() -> Links {
+        let config = QuorumVerifier::parse("server.1=a:1:2\nserver.2=b:1:2").unwrap();
+        let mut links = Links::new(ServerId(1), QuorumView::new(config), false, 1000);
+        let hello = Hello { version: HelloVersion::V1, sid: PEER, addresses: "b:2".to_owned() };
+        links.handle(Instant(0), Event::Accepted { link: LINK }, &mut Vec::new());
+        links.handle(Instant(0), Event::Hello { link: LINK, hello }, &mut Vec::new());
+        links
+    }
+
+    fn receive(links: &mut Links, payload: &[u8]) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        links.handle(Instant(0), Event::Frame { link: LINK, payload: payload.to_vec() }, &mut effects);
+        effects
+    }
+
+    #[test]
+    fn a_vote_with_the_shorter_standing_of_an_old_release_is_refused() {
+        let vote = Vote { leader: PEER, zxid: Zxid::ZERO, round: 1, peer_epoch: 0 };
+        let mut frame = Vec::new();
+        Notification::new(ServerState::Looking, vote, "version=0".to_owned()).encode(&mut frame);
+        heartbeat::announce(true, Some(&Standing::default()), &mut frame);
+        let mut links = connected();
+        assert!(matches!(receive(&mut links, &frame)[..], [Effect::ReceivedStanding(..), Effect::Received { .. }]));
+        assert!(!links.peers[&PEER].is_reported_old);
+
+        // Without the lengths of the lineage and of the directory.
+        frame.truncate(frame.len() - 8);
+        assert_eq!(receive(&mut links, &frame), []);
+        assert!(links.peers[&PEER].is_reported_old);
+    }
+
+    #[test]
+    fn a_frame_of_an_old_release_is_refused() {
+        let mut frame = b"ring".to_vec();
+        frame.put_int(8);
+        frame.extend([0; 40]);
+        let mut links = connected();
+        assert_eq!(receive(&mut links, &frame), []);
+        assert!(links.peers[&PEER].is_reported_old);
+    }
 }

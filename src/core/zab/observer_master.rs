@@ -263,7 +263,7 @@ impl ObserverMaster {
         source: &Source<'_>,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Reason> {
-        let info = LearnerInfo::decode(data).map_err(|error| format!("its first packet cannot be read: {error}"))?;
+        let info = LearnerInfo::decode(data).map_err(|error| error.to_string())?;
         if info.protocol_version < quorum::PROTOCOL_VERSION {
             return Err(format!("its protocol version {:x} is too old", info.protocol_version));
         }

@@ -25,7 +25,7 @@ pub struct Wait {
     pub server: ServerId,
     /// If the data is trusted, the list of voters was edited.
     pub trust: Trust,
-    /// Its `dataDir` as a word for a shell. Empty from release 0.4.
+    /// Its `dataDir` as a word for a shell.
     pub data_dir: String,
     /// The servers that may have newer writes.
     pub absent: BTreeSet<ServerId>,
@@ -57,8 +57,7 @@ impl Problem {
 
 impl Wait {
     fn remedy(&self) -> String {
-        let Wait { server, absent, unreachable, .. } = self;
-        let dir = if self.data_dir.is_empty() { "DATADIR" } else { &self.data_dir };
+        let Wait { server, data_dir: dir, absent, unreachable, .. } = self;
         let mut steps = Vec::new();
         if !unreachable.is_empty() {
             steps.push(format!("There is no connection to {}: start it, or repair the network.", servers(unreachable)));

@@ -8,7 +8,7 @@ use super::{Packet, PacketKind, Revalidation, decode_revalidated, decode_touches
 use crate::types::{SessionId, Zxid};
 
 const HEAD: Revalidation = Revalidation { session: SessionId::NONE, timeout_ms: 0, sends_fence: true };
-/// The zxid of a PING that is no reply, and of a request of an earlier release.
+/// The zxid of a PING that is no reply.
 const NO_ZXID: Zxid = Zxid(-1);
 
 /// Identifies a request. A learner never uses one twice, not even after a restart.
@@ -20,9 +20,9 @@ pub fn request(token: Token, touches: impl IntoIterator<Item = (SessionId, i32)>
     Packet::with(PacketKind::Revalidate, Zxid(token.0), [HEAD.encode(), encode_touches(touches)].concat())
 }
 
-/// The token of a request. Earlier releases send none.
-pub fn token(request: &Packet) -> Option<Token> {
-    (request.zxid != NO_ZXID).then_some(Token(request.zxid.0))
+/// The token of a request.
+pub fn token(request: &Packet) -> Token {
+    Token(request.zxid.0)
 }
 
 /// A PING that carries touches, and answers no PING.

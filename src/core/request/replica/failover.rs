@@ -69,7 +69,7 @@ pub struct PromotedState {
     pub requests: Vec<OrderingRequest>,
     /// The local sessions of its clients, if there are any.
     pub local: Option<LocalSessions>,
-    /// The owners of sessions, as far as it knows them: its own clients' connections, and other servers.
+    /// The sessions of its own clients, with their connections.
     pub owners: BTreeMap<SessionId, CnxnId>,
     /// The newly negotiated timeouts of sessions, in ms.
     pub timeouts_ms: BTreeMap<SessionId, i32>,
@@ -310,13 +310,10 @@ impl Replica {
         for queue in self.waiting.values_mut() {
             queue.retain(|waiting| !waiting.is_fence);
         }
-        let fenced_by = self.owners.take_fenced_by().into_iter();
-        let elsewhere = fenced_by.map(|(session, server)| (session, CnxnId::of_absent_learner(server)));
-        let mut here: Vec<_> = self.owners.open().map(|(cnxn, session)| (session, cnxn)).collect();
+        let mut owners: BTreeMap<_, _> = self.owners.open().map(|(cnxn, session)| (session, cnxn)).collect();
         if planted::is(Bug::OwnersLostOnPromotion) {
-            here.clear();
+            owners.clear();
         }
-        let owners = elsewhere.chain(here).collect();
         let requests = self.unanswered().into_iter().map(OutstandingRequest::into_request).collect();
         let replies = self.take_replies();
         let local = self.local.take();

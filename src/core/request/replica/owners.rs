@@ -34,8 +34,7 @@ pub(super) struct Owners {
     by_session: BySession<Owner>,
     /// The sessions of this server's clients, without those in [`State::Closed`].
     open: BTreeMap<CnxnId, SessionId>,
-    /// The server that the last fence of a session names. Iterated only to fill another map.
-    fenced_by: BySession<u8>,
+
     /// The sessions whose connection has had to repeat its handshake.
     repeated: BTreeSet<SessionId>,
     /// Counts the fences of this server.
@@ -104,11 +103,6 @@ impl Owners {
     /// The open connections of this server's clients, with their sessions.
     pub(super) fn open(&self) -> impl Iterator<Item = (CnxnId, SessionId)> {
         self.open.iter().map(|(cnxn, session)| (*cnxn, *session))
-    }
-
-    /// For a new leader: the server that each session has last moved to, if this one saw the fence.
-    pub(super) fn take_fenced_by(&mut self) -> BTreeMap<SessionId, u8> {
-        std::mem::take(&mut self.fenced_by).into_iter().collect()
     }
 
     /// Lets the numbers of fences differ from those of an earlier process, whose fences may still be outstanding.
@@ -268,12 +262,7 @@ impl Replica {
         let session = logged.header.session;
         let cxid = logged.header.cxid;
         let is_granted = fence::is_granted(logged);
-        if is_granted && self.data_tree.sessions().contains_key(&session) {
-            match fence::server(cxid) {
-                Some(server) => self.owners.fenced_by.insert(session, server),
-                None => self.owners.fenced_by.remove(&session),
-            };
-        }
+
         let Some(&Owner { cnxn, state }) = self.owners.by_session.get(&session) else { return };
         let has_moved = is_granted && fence::server(cxid) != Some(SessionId(self.next_session).server());
         match state {
@@ -327,11 +316,6 @@ impl Replica {
         if let Some(Owner { cnxn, state: State::Fencing { is_handshake: true, .. } }) = self.owners.remove(session) {
             self.replies.push(OrderingReply::Attached { cnxn, session: None });
         }
-    }
-
-    /// Forgets where an ended session was. Unlike its owner, this is also recorded while no clients are served.
-    pub(super) fn forget_fence(&mut self, session: SessionId) {
-        self.owners.fenced_by.remove(&session);
     }
 
     /// The link to the master is lost, and with it all attempts to acquire a session. Handshakes start again.

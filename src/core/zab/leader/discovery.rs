@@ -51,11 +51,13 @@ impl Leader {
         packet: &Packet,
         out: &mut LeaderOutput,
     ) -> Result<(), Reason> {
-        let info = LearnerInfo::decode(packet.data.as_deref().unwrap_or_default())
-            .map_err(|error| format!("its first packet cannot be read: {error}"))?;
+        let info =
+            LearnerInfo::decode(packet.data.as_deref().unwrap_or_default()).map_err(|error| error.to_string())?;
         self.check_learner_info(&info)?;
         let sid = ServerId(info.sid);
-        self.admit_process(now, sid, LearnerInfo::process(packet.data.as_deref().unwrap_or_default()))?;
+        if !info.kind.is_apache() {
+            self.admit_process(now, sid, info.process)?;
+        }
         let observer = packet.kind == PacketKind::ObserverInfo;
         // The same server has connected again, so its old connection is obsolete.
         let old: Vec<LearnerLinkId> =
@@ -106,9 +108,9 @@ impl Leader {
         learner.observer = observer;
         learner.stage = HandlerStage::WaitsForEpoch;
         learner.kind = info.kind;
-        learner.knows_keeper = info.knows_keeper;
+
         learner.knows_batches = info.knows_batches;
-        self.note_keeper(sid, info.knows_keeper);
+        self.note_keeper(sid, info.kind);
         self.note_release(sid, info.kind == PeerKind::Apache3_4);
     }
 

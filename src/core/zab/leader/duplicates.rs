@@ -29,17 +29,16 @@ impl Leader {
         self.processes.iter().filter(move |(_, claims)| claims.conflict_at.is_some_and(is_recent)).map(|(sid, _)| *sid)
     }
 
-    /// `process` is `None` from Apache and from earlier releases.
-    pub(super) fn admit_process(&mut self, now: Instant, sid: ServerId, process: Option<u64>) -> Result<(), Reason> {
-        if process.is_none() || self.view.current().member(sid).is_none() {
+    pub(super) fn admit_process(&mut self, now: Instant, sid: ServerId, process: u64) -> Result<(), Reason> {
+        if self.view.current().member(sid).is_none() {
             return Ok(());
         }
         let is_connected = self.has_learner(sid);
         let claims = self.processes.entry(sid).or_default();
-        if process == claims.current {
+        if claims.current == Some(process) {
             return Ok(());
         }
-        if process != claims.replaced || !is_connected {
+        if claims.replaced != Some(process) || !is_connected {
             claims.conflict_at = None;
         } else if claims.conflict_at.replace(now).is_some() {
             return Err(format!("another server with myid {sid} is connected"));
@@ -48,7 +47,7 @@ impl Leader {
             tracing::error!("{problem} {}", problem.remedy());
         }
         claims.replaced = claims.current;
-        claims.current = process;
+        claims.current = Some(process);
         Ok(())
     }
 }

@@ -20,7 +20,7 @@ struct Requesters {
     /// The last request of each client shard of this server.
     shards: BTreeMap<u16, Instant>,
     /// The number of requests of each learner, and the token of the last one.
-    learners: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
+    learners: BTreeMap<LearnerLinkId, (usize, Token)>,
 }
 
 impl LeaseRequests {
@@ -55,7 +55,7 @@ impl Leader {
     }
 
     /// A learner requests a lease for the touches that it has reported.
-    pub(super) fn on_lease_request(&mut self, link: LearnerLinkId, token: Option<Token>, out: &mut LeaderOutput) {
+    pub(super) fn on_lease_request(&mut self, link: LearnerLinkId, token: Token, out: &mut LeaderOutput) {
         // The request proves as much about its sender as the reply to a PING.
         let me = self.settings.id;
         let learner = &self.learners[&link];
@@ -89,12 +89,12 @@ impl Leader {
     }
 
     /// Replies to so many requests of a learner. The last grant also takes the way that no transaction takes.
-    fn send_grants(&self, link: LearnerLinkId, count: usize, last: Option<Token>, out: &mut LeaderOutput) {
+    fn send_grants(&self, link: LearnerLinkId, count: usize, token: Token, out: &mut LeaderOutput) {
         let Some(learner) = self.learners.get(&link) else { return };
         for _ in 0..count {
             send(link, &lease::reply(true), out);
         }
-        let Some(token) = last else { return };
+
         out.effects.push(Effect::SendGrant(learner.sid, token));
         if learner.pings.is_lagging() {
             out.effects.push(Effect::RelayGrant(learner.sid, token));

@@ -1,7 +1,7 @@
 //! Passes the requests for [session leases](crate::request::lease) to the leader, and its replies back. A learner
 //! combines those of its client shards and of its observers.
 //!
-//! Requests carry touches only after the first grant on a link, because earlier releases would close the link. Until
+//! Requests carry touches only after the first grant on a link, because a server without leases ignores them. Until
 //! then, touches travel only in the replies to PINGs, and a reply confirms those up to the last PING. Apache's
 //! servers take a PING at any time, so they get one before each request.
 
@@ -50,7 +50,7 @@ struct Renewal {
     /// The same at the time of the last reply to a PING.
     pinged: BTreeMap<u16, Instant>,
     /// The number of requests of each observer, and the token of the last one.
-    observers: BTreeMap<LearnerLinkId, (usize, Option<Token>)>,
+    observers: BTreeMap<LearnerLinkId, (usize, Token)>,
     /// Whether the request carries touches.
     has_touches: bool,
     /// Whether the failure detector waits for the reply.
@@ -163,8 +163,8 @@ impl Peer {
                 renewals.next.observers.entry(link).or_insert((0, last)).0 += count;
             } else {
                 self.output.effects.extend((0..count).map(|_| Effect::packet(link, &lease::reply(is_granted))));
-                if is_granted && let Some(token) = last {
-                    self.output.effects.push(Effect::SendGrant(observer, token));
+                if is_granted {
+                    self.output.effects.push(Effect::SendGrant(observer, last));
                 }
             }
         }

@@ -903,10 +903,35 @@ fn first_words(kind: PacketKind, sid: ServerId) -> Packet {
         protocol_version: 0x10000,
         config_version: 0,
         kind: quorum::PeerKind::Apache,
-        knows_keeper: false,
         knows_batches: false,
+        process: 0,
     };
     Packet::with(kind, Epoch(1).zxid(), info.encode())
+}
+
+/// Such a learner may ignore fences, send lease requests without a token, or mean another kind of batches.
+#[test]
+fn a_learner_of_an_old_release_is_refused_with_the_upgrade_step() {
+    let observing = ObserverSettings { masters: true, ..ObserverSettings::default() };
+    let mut c = observer_masters::started(Cluster { observing, ..Cluster::new(observer_masters::FIVE) });
+    let leader = c.leader();
+    let master = if leader == 1 { 2 } else { 1 };
+    let now = c.now;
+    for (server, kind) in [(leader, PacketKind::FollowerInfo), (master, PacketKind::ObserverInfo)] {
+        // The features of 0.1.0, and those of 0.2.0 and 0.3.0, with and without batches.
+        for (link, features) in [(97, 0xf), (98, 0x107), (99, 0x7)] {
+            let mut packet = first_words(kind, ServerId(9));
+            let mut data = packet.data.unwrap().to_vec();
+            data.extend(b"ring");
+            data.extend(i32::to_be_bytes(features));
+            packet.data = Some(data.into());
+            let events = [Event::LearnerConnected(link), Event::Packet(link, packet)];
+            let actions = c.server(server).node.as_mut().unwrap().handle_events(now, WallMs(0), events);
+            let [Action::Close(closed, why)] = &actions[..] else { panic!("{actions:?}") };
+            assert_eq!(*closed, link);
+            assert!(why.contains("Upgrade the whole ensemble to ringkeeper 0.7.0 first"), "{why}");
+        }
+    }
 }
 
 /// Acknowledgements of a learner with the leader's id would count as the leader's own, and the id of nobody marks

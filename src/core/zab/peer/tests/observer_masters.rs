@@ -416,8 +416,8 @@ fn an_observer_master_refuses_followers_and_invalid_packets() {
             protocol_version: crate::proto::quorum::PROTOCOL_VERSION,
             config_version: 0,
             kind: quorum::PeerKind::Apache,
-            knows_keeper: false,
             knows_batches: false,
+            process: 0,
         };
         Packet::with(kind, Zxid::ZERO, info.encode())
     };

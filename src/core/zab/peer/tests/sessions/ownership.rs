@@ -133,32 +133,6 @@ fn the_leader_fences_for_a_learner_that_does_not() {
     assert!(is_closed(&c, 1));
 }
 
-/// A server of 0.1.0 ignores fences while it serves, and forwards the writes of the old connection.
-#[test]
-fn a_new_leader_knows_where_a_session_has_moved() {
-    let mut c = Cluster::new(&THREE.replace("version", "server.4=h:7:8:observer\nversion"));
-    for id in 1..=4 {
-        c.start(id);
-    }
-    c.run(2);
-    let session = c.open_session(4);
-    move_to(&mut c, 1, session);
-    c.kill(3);
-    c.run(4);
-    assert_eq!((c.leader(), c.modes()[3].1), (2, Some(Mode::Observing)));
-    let mut body = Vec::new();
-    body.put_string("/");
-    body.put_buffer(Some(b"late"));
-    body.put_int(-1);
-    let mut packet = Vec::new();
-    quorum::ForwardedRequest { session, cxid: 9, op: OpCode::SetData as i32, body: body.into() }.put(&mut packet, &[]);
-    let link = *c.links.iter().find(|(_, link)| link.learner == 4).unwrap().0;
-    c.send(4, link, Sent::Bytes(packet.into()));
-    c.deliver_all();
-    assert_eq!(c.servers[&2].serving.as_ref().unwrap().1.get("/").unwrap().meta().version, 0);
-    assert_moved(&mut c, session, 4, 1);
-}
-
 /// The refusal of the old write has the session and xid of the new one, so the new connection cannot tell them apart.
 #[test]
 fn the_refusal_of_a_late_write_is_no_result_for_the_new_connection() {
