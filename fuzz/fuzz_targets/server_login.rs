@@ -11,7 +11,7 @@ use libfuzzer_sys::fuzz_target;
 use ringkeeper_core::auth::digest_md5::{NONCE_BYTES, Users};
 use ringkeeper_core::auth::gssapi::Library;
 use ringkeeper_core::auth::kerberos::{Keytab, Tickets};
-use ringkeeper_core::auth::quorum::{AcceptedCredentials, Account, Exchange, MechanismInput, Settings, Step};
+use ringkeeper_core::auth::quorum::{AcceptedCredentials, Account, Exchange, LoginStep, MechanismInput, Settings};
 
 /// Accepts every ticket, and takes its text as the name of its owner.
 struct Credulous(Arc<Mutex<String>>);
@@ -60,14 +60,14 @@ fuzz_target!(|data: &[u8]| {
     let mut received = BytesMut::new();
     loop {
         match exchange.step(&mut received) {
-            Ok(Step::Send(_)) => {}
-            Ok(Step::Receive) => {
+            Ok(LoginStep::Send(_)) => {}
+            Ok(LoginStep::Receive) => {
                 let Some((len, behind)) = rest.split_first() else { return };
                 let (piece, behind) = behind.split_at(behind.len().min(usize::from(*len)));
                 received.extend_from_slice(piece);
                 rest = behind;
             }
-            Ok(Step::Done(_)) => {
+            Ok(LoginStep::Done(_)) => {
                 // A required login by password always fails, because the input cannot contain a valid response. A
                 // required login by Kerberos fails at the accepting server if the ticket names another host than zk1.
                 let shown = shown.lock().expect("no thread panics");

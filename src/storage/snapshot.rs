@@ -148,7 +148,7 @@ fn verify(
     // The file is not needed in the cache. If direct I/O is not possible, this makes the read use the disk too.
     let _ = fadvise(file, 0, None, Advice::DontNeed);
     let ContentChecksum { compression, bytes, checksum } = *written;
-    let mut from = match direct::Reader::open(path, CHUNK_BYTES) {
+    let mut from = match direct::DirectReader::open(path, CHUNK_BYTES) {
         Ok(reader) => compression.reader(reader),
         Err(_) => compression.reader(File::open(path).map_err(StorageError::io("read", path))?),
     };

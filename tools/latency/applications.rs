@@ -17,7 +17,7 @@ use ringkeeper_core::proto::client::ReplyHeader;
 use ringkeeper_core::proto::frame;
 use ringkeeper_core::proto::op::OpCode;
 
-use self::client::{Client, Failure, Request};
+use self::client::{Client, Failure, RecipeRequest};
 use self::recipes::{Recipe, WRITER};
 use crate::clock::now_ns;
 use crate::connection::Disconnect;
@@ -86,7 +86,7 @@ pub fn run(options: &LoadOptions, servers: &[Server], base: &str) -> Result<Outc
 }
 
 async fn close(client: &Client) -> Result<(), Failure> {
-    client.call(Request::Close).await.map(drop)
+    client.call(RecipeRequest::Close).await.map(drop)
 }
 
 fn faults_of(failure: Failure) -> Faults {
@@ -163,8 +163,8 @@ impl<'a> Tasks<'a> {
     fn advance(&mut self, io: &mut Io, session: usize) -> Completed {
         let polled = self.tasks[session].as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         let mut unsent = self.clients[session].unsent.borrow_mut();
-        for request in frame::Request::all(&unsent) {
-            io.send(session, request.op, |out, xid| frame::Request { xid, ..request }.put(out));
+        for request in frame::RecipeRequest::all(&unsent) {
+            io.send(session, request.op, |out, xid| frame::RecipeRequest { xid, ..request }.put(out));
         }
         unsent.clear();
         let Poll::Ready(result) = polled else { return None };

@@ -107,7 +107,7 @@ pub struct Challenge {
 
 /// The result of a successful login.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Proof {
+pub struct Verified {
     /// The user whose password was proved.
     pub user: String,
     /// The name that the client wants to act as. It is not proved.
@@ -128,7 +128,7 @@ impl Challenge {
     }
 
     /// Verifies the client's response. An unknown user takes as long as a wrong password.
-    pub fn verify(&self, response: &[u8], users: &Users) -> Result<Proof, AuthError> {
+    pub fn verify(&self, response: &[u8], users: &Users) -> Result<Verified, AuthError> {
         if response.len() > RESPONSE_BYTES_MAX {
             return refused(format!("a response of {} bytes", response.len()));
         }
@@ -163,7 +163,7 @@ impl Challenge {
             return refused(format!("the name of user '{}' is not UTF-8", user.escape_ascii()));
         };
         let password = users.0.get(&user);
-        let exchange = Exchange {
+        let exchange = HashInputs {
             realm: self.service.realm,
             nonce: self.nonce.as_bytes(),
             cnonce,
@@ -175,7 +175,7 @@ impl Challenge {
         match password {
             None => refused(format!("User '{}' not found in list of authenticateable users", user.escape_debug())),
             Some(_) if !is_right => refused(format!("Mismatched response for user '{}'", user.escape_debug())),
-            Some(_) => Ok(Proof {
+            Some(_) => Ok(Verified {
                 user,
                 authorization: authorization.map(|name| String::from_utf8_lossy(name).into_owned()),
                 answer: [b"rspauth=", &exchange.response("")[..]].concat(),
@@ -231,7 +231,7 @@ impl Login<'_> {
             return refused("the server belongs to another realm");
         }
         let uri = service.uri();
-        let exchange = Exchange {
+        let exchange = HashInputs {
             realm: service.realm,
             nonce,
             cnonce: cnonce.as_bytes(),
@@ -259,7 +259,7 @@ impl Login<'_> {
 }
 
 /// The inputs of the hash on both sides.
-struct Exchange<'a> {
+struct HashInputs<'a> {
     realm: &'static str,
     nonce: &'a [u8],
     cnonce: &'a [u8],
@@ -269,7 +269,7 @@ struct Exchange<'a> {
     secret: [u8; 16],
 }
 
-impl Exchange<'_> {
+impl HashInputs<'_> {
     /// The response in hexadecimal. `method` is `AUTHENTICATE` for the client, and empty for the server's answer.
     fn response(&self, method: &str) -> [u8; 32] {
         let mut session = vec![&self.secret[..], self.nonce, self.cnonce];
@@ -468,10 +468,10 @@ mod tests {
     }
 
     /// Verifies the recorded response for these users and this URI, with one directive replaced or removed.
-    fn varied(uri: &'static str, from: &str, to: &str) -> Result<Proof, AuthError> {
+    fn varied(uri: &'static str, from: &str, to: &str) -> Result<Verified, AuthError> {
         let challenge = challenge(NONCE);
         let (protocol, realm) = uri.split_once('/').unwrap();
-        let exchange = Exchange {
+        let exchange = HashInputs {
             realm: "zk-sasl-md5",
             nonce: NONCE.as_bytes(),
             cnonce: CNONCE.as_bytes(),

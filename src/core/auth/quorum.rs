@@ -82,7 +82,7 @@ pub struct Settings {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Step {
+pub enum LoginStep {
     /// Wait for more bytes.
     Receive,
     /// Send this in one write, and call again.
@@ -155,7 +155,7 @@ impl Exchange {
 
     /// Removes complete packets from the received bytes, and returns the next step. Bytes of the following protocol
     /// stay.
-    pub fn step(&mut self, received: &mut BytesMut) -> Result<Step, Failure> {
+    pub fn step(&mut self, received: &mut BytesMut) -> Result<LoginStep, Failure> {
         let is_accepted =
             matches!(self.state, State::Accepted(_) | State::AwaitsResponse(_) | State::VerifiesTicket(_));
         let is_optional = self.is_optional();
@@ -163,10 +163,10 @@ impl Exchange {
         match self.advance(received) {
             Ok(step) => Ok(step),
             // The other server begins with the protocol at once.
-            Err(_) if is_optional && !logs_in => Ok(Step::Done(Vec::new())),
+            Err(_) if is_optional && !logs_in => Ok(LoginStep::Done(Vec::new())),
             Err(why) if is_accepted && !self.settings.required => {
                 tracing::warn!("A server failed to log in, and is accepted because logins are optional: {why}");
-                Ok(Step::Done(packet(ERROR, Some(b""))))
+                Ok(LoginStep::Done(packet(ERROR, Some(b""))))
             }
             Err(why) => {
                 let reply = if is_accepted && logs_in { packet(ERROR, Some(b"")) } else { Vec::new() };
@@ -175,12 +175,14 @@ impl Exchange {
         }
     }
 
-    fn advance(&mut self, received: &mut BytesMut) -> Result<Step, AuthError> {
+    fn advance(&mut self, received: &mut BytesMut) -> Result<LoginStep, AuthError> {
         if let State::Connected(_) = self.state {
             let State::Connected(means) = std::mem::replace(&mut self.state, State::Over) else { unreachable!() };
             return self.begin(means);
         }
-        let Some((status, token)) = take_packet(received, self.token_bytes_max())? else { return Ok(Step::Receive) };
+        let Some((status, token)) = take_packet(received, self.token_bytes_max())? else {
+            return Ok(LoginStep::Receive);
+        };
         match std::mem::replace(&mut self.state, State::Over) {
             State::Connected(_) | State::Over => unreachable!("a login has one beginning and one end"),
             state @ (State::AwaitsChallenge(_) | State::AwaitsProof(_) | State::SendsTicket(_)) => {
@@ -201,7 +203,7 @@ impl Exchange {
         if self.may_wait() { gssapi::TOKEN_BYTES_MAX } else { RESPONSE_BYTES_MAX }
     }
 
-    fn begin(&mut self, means: MechanismInput) -> Result<Step, AuthError> {
+    fn begin(&mut self, means: MechanismInput) -> Result<LoginStep, AuthError> {
         let token = match means {
             MechanismInput::Random(random) => {
                 self.state = State::AwaitsChallenge(random);
@@ -214,11 +216,11 @@ impl Exchange {
                 ticket
             }
         };
-        Ok(Step::Send(packet(IN_PROGRESS, Some(&token))))
+        Ok(LoginStep::Send(packet(IN_PROGRESS, Some(&token))))
     }
 
     /// Continues at the connecting server.
-    fn step_initiator(&mut self, state: State, is_over: bool, token: &[u8]) -> Result<Step, AuthError> {
+    fn step_initiator(&mut self, state: State, is_over: bool, token: &[u8]) -> Result<LoginStep, AuthError> {
         let token = match state {
             State::AwaitsChallenge(random) => {
                 let Some(Account::User { name, password }) = &self.settings.account else {
@@ -231,9 +233,11 @@ impl Exchange {
                 token
             }
             State::AwaitsProof(response) if is_over && response.verifies_server(token) => {
-                return Ok(Step::Done(Vec::new()));
+                return Ok(LoginStep::Done(Vec::new()));
             }
-            State::SendsTicket(initiator) if is_over && initiator.is_complete() => return Ok(Step::Done(Vec::new())),
+            State::SendsTicket(initiator) if is_over && initiator.is_complete() => {
+                return Ok(LoginStep::Done(Vec::new()));
+            }
             State::SendsTicket(mut initiator) if !is_over => {
                 let token = initiator.step(token)?;
                 self.state = State::SendsTicket(initiator);
@@ -241,18 +245,18 @@ impl Exchange {
             }
             _ => return refused("the other server did not prove its own identity"),
         };
-        Ok(Step::Send(packet(IN_PROGRESS, Some(&token))))
+        Ok(LoginStep::Send(packet(IN_PROGRESS, Some(&token))))
     }
 
     /// Continues at the accepting server.
-    fn step_acceptor(&mut self, state: State, token: &[u8]) -> Result<Step, AuthError> {
+    fn step_acceptor(&mut self, state: State, token: &[u8]) -> Result<LoginStep, AuthError> {
         match state {
             State::Accepted(MechanismInput::Random(_)) if !token.is_empty() => {
                 refused("its first token is not empty: it logs in by Kerberos, and not with a name and a password")
             }
             State::Accepted(MechanismInput::Random(random)) => {
                 let challenge = Challenge::new(Service::SERVERS, &random);
-                let step = Step::Send(packet(IN_PROGRESS, Some(&challenge.token())));
+                let step = LoginStep::Send(packet(IN_PROGRESS, Some(&challenge.token())));
                 self.state = State::AwaitsResponse(challenge);
                 Ok(step)
             }
@@ -269,7 +273,7 @@ impl Exchange {
                 if proof.authorization.is_some_and(|name| name != proof.user) {
                     return refused(format!("user '{}' wants to act as another user", proof.user.escape_debug()));
                 }
-                Ok(Step::Done(packet(SUCCESS, Some(&proof.answer))))
+                Ok(LoginStep::Done(packet(SUCCESS, Some(&proof.answer))))
             }
             _ => unreachable!("the other end has another method"),
         }
@@ -279,18 +283,18 @@ impl Exchange {
         &mut self,
         mut acceptor: Acceptor<Box<dyn Library + Send>>,
         token: &[u8],
-    ) -> Result<Step, AuthError> {
+    ) -> Result<LoginStep, AuthError> {
         match acceptor.step(token)? {
             gssapi::Step::Token(token) => {
                 self.state = State::VerifiesTicket(acceptor);
-                Ok(Step::Send(packet(IN_PROGRESS, Some(&token))))
+                Ok(LoginStep::Send(packet(IN_PROGRESS, Some(&token))))
             }
             gssapi::Step::Authenticated(proof) => {
                 let AcceptedCredentials::Tickets(_, hosts) = &self.settings.accepted else {
                     unreachable!("it has shown a ticket")
                 };
                 check_host(&proof, hosts)?;
-                Ok(Step::Done(packet(SUCCESS, None)))
+                Ok(LoginStep::Done(packet(SUCCESS, None)))
             }
         }
     }
@@ -407,15 +411,15 @@ mod tests {
                     continue;
                 }
                 match ends[at].step(&mut inputs[at]) {
-                    Ok(Step::Send(bytes)) => on_the_way[1 - at].extend(bytes),
-                    Ok(Step::Done(bytes)) => {
+                    Ok(LoginStep::Send(bytes)) => on_the_way[1 - at].extend(bytes),
+                    Ok(LoginStep::Done(bytes)) => {
                         on_the_way[1 - at].extend(bytes);
                         results[at] = Some(Ok(()));
                     }
-                    Ok(Step::Receive) if on_the_way[at].is_empty() && results[1 - at].is_some() => {
+                    Ok(LoginStep::Receive) if on_the_way[at].is_empty() && results[1 - at].is_some() => {
                         results[at] = Some(Err("closed".to_owned()));
                     }
-                    Ok(Step::Receive) => {
+                    Ok(LoginStep::Receive) => {
                         let some = on_the_way[at].len().min(step);
                         inputs[at].extend(on_the_way[at].drain(..some));
                     }
@@ -459,7 +463,7 @@ mod tests {
         let mut received = BytesMut::from(&b"\0\0\0\x0b\0\0"[..]);
         let open = settings("zk", "zksecret", false);
         let mut exchange = accept(&open);
-        assert_eq!(exchange.step(&mut received), Ok(Step::Done(Vec::new())));
+        assert_eq!(exchange.step(&mut received), Ok(LoginStep::Done(Vec::new())));
         assert_eq!(received, &b"\0\0\0\x0b\0\0"[..], "it belongs to the protocol");
         let strict = settings("zk", "zksecret", true);
         let mut exchange = accept(&strict);
@@ -473,9 +477,11 @@ mod tests {
         let begin = [&MAGIC[..], &[0; 8]].concat();
         let mut none = BytesMut::new();
         let mut connect = Exchange::connect(Arc::new(strict.clone()), MechanismInput::Random([0; NONCE_BYTES]));
-        assert_eq!(connect.step(&mut none), Ok(Step::Send(begin.clone())));
+        assert_eq!(connect.step(&mut none), Ok(LoginStep::Send(begin.clone())));
         let mut exchange = accept(&strict);
-        let Ok(Step::Send(challenge)) = exchange.step(&mut BytesMut::from(&begin[..])) else { panic!("a challenge") };
+        let Ok(LoginStep::Send(challenge)) = exchange.step(&mut BytesMut::from(&begin[..])) else {
+            panic!("a challenge")
+        };
         assert!(
             challenge.starts_with(b"\x5f\x24\x35\x01\x35\x01\xed\xcc\0\0\0\0\0\0\0\x6crealm=\"zk-quorum-sasl-md5\",")
         );

@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn point_9_the_reply_length_mirrors_the_request() {
+    fn the_reply_length_mirrors_the_request() {
         let mut out = Vec::new();
         ConnectResponse::invalid(None).encode(&mut out);
         assert_eq!(out.len(), 36);

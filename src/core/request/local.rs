@@ -17,7 +17,7 @@ use crate::work::{WorkBudget, cost};
 
 /// Settings for local sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Rules {
+pub struct LocalRules {
     /// `localSessionsUpgradingEnabled`: whether a local session may become global.
     pub upgrading: bool,
 }
@@ -35,12 +35,12 @@ pub enum Admission {
 
 pub struct LocalSessions {
     sessions: Sessions,
-    rules: Rules,
+    rules: LocalRules,
 }
 
 impl LocalSessions {
     /// An empty table. `sessions` creates the ids.
-    pub fn new(sessions: Sessions, rules: Rules) -> LocalSessions {
+    pub fn new(sessions: Sessions, rules: LocalRules) -> LocalSessions {
         LocalSessions { sessions, rules }
     }
 

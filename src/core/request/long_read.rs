@@ -39,7 +39,7 @@ pub struct LongRead {
     pass: Pass,
     /// The place of the next part in `body`.
     next: usize,
-    part: Part,
+    part: PartProgress,
     /// Children in the lists of this pass so far.
     children: usize,
     exceeded: Option<ReadLimit>,
@@ -55,7 +55,7 @@ enum Pass {
 }
 
 /// The progress within one part.
-enum Part {
+enum PartProgress {
     None,
     List(OpCode, Box<List>),
     Data(Box<ListData>),
@@ -76,7 +76,7 @@ impl LongRead {
             body: body.to_vec(),
             pass: Pass::Counting { dropped: 0, kept: Vec::new() },
             next: 0,
-            part: Part::None,
+            part: PartProgress::None,
             children: 0,
             exceeded: None,
         }
@@ -137,10 +137,10 @@ impl LongRead {
         let end = out.len() + BYTES_PER_STEP;
         while out.len() < end && !budget.is_spent() {
             let before = out.len();
-            match std::mem::replace(&mut self.part, Part::None) {
-                Part::List(code, mut list) => match list.step(budget, &self.ids, &self.rules) {
+            match std::mem::replace(&mut self.part, PartProgress::None) {
+                PartProgress::List(code, mut list) => match list.step(budget, &self.ids, &self.rules) {
                     Ok(false) => {
-                        self.part = Part::List(code, list);
+                        self.part = PartProgress::List(code, list);
                         break;
                     }
                     Ok(true) => {
@@ -149,16 +149,16 @@ impl LongRead {
                         }
                         let (names, _, data) = list.finish_without_data();
                         out.put_raw(&names);
-                        self.part = Part::Data(Box::new(data));
+                        self.part = PartProgress::Data(Box::new(data));
                     }
                     Err(error) => self.fail_part(code, error, out)?,
                 },
-                Part::Data(mut data) => {
+                PartProgress::Data(mut data) => {
                     if data.put_next(out) {
-                        self.part = Part::Data(data);
+                        self.part = PartProgress::Data(data);
                     }
                 }
-                Part::None => {
+                PartProgress::None => {
                     if !self.begin_part(&mut shard, out)? {
                         if self.is_multi() {
                             MultiHeader::END.encode(out);
@@ -202,7 +202,7 @@ impl LongRead {
                     self.exceeded = Some(ReadLimit::Children);
                     return Err(ErrorCode::BadArguments);
                 }
-                self.part = Part::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
+                self.part = PartProgress::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
             }
             Err(error) => self.fail_part(code, error, out)?,
         }

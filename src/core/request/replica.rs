@@ -781,7 +781,7 @@ mod tests {
     use super::*;
     use crate::proto::frame::Request;
     use crate::proto::keeper::Dialect;
-    use crate::request::local::Rules;
+    use crate::request::local::LocalRules;
     use crate::session::Sessions;
 
     /// A write with the body of a `setData` of the root, which begins like that of `getEphemerals`.
@@ -828,7 +828,7 @@ mod tests {
     fn with_a_local_session() -> (Replica, SessionId, [CnxnId; 2]) {
         let session = SessionId(7);
         let first = CnxnId { shard: 0, slot: 1, generation: 0 };
-        let local = LocalSessions::new(Sessions::new(2_000, 0, session), Rules { upgrading: false });
+        let local = LocalSessions::new(Sessions::new(2_000, 0, session), LocalRules { upgrading: false });
         let mut replica = serving(Some(local));
         replica.handle(Instant(1), OrderingRequest::OpenSession { cnxn: first, timeout_ms: 30_000, session: None });
         assert_eq!(replica.take_replies().len(), 1);

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn point_14_errors_carry_no_body() {
+    fn errors_carry_no_body() {
         let mut out = Vec::new();
         encode(&mut out, 1, Zxid(2), &Outcome::Failed(-101));
         assert_eq!(out.len(), 4 + 16);

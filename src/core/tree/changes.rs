@@ -40,7 +40,7 @@ pub enum ChangeKind {
 /// Changes in the order in which they were made.
 #[derive(Clone, Default, PartialEq, Debug)]
 pub struct Changes {
-    entries: Vec<Entry>,
+    entries: Vec<ChangeEntry>,
     /// The paths of the entries, one after the other.
     paths: String,
     /// ACL and parent's ACL of the guarded entries.
@@ -48,7 +48,7 @@ pub struct Changes {
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
-struct Entry {
+struct ChangeEntry {
     zxid: Zxid,
     path_bytes: u32,
     kind: ChangeKind,
@@ -66,7 +66,7 @@ impl Changes {
         }
         self.paths.push_str(path);
         let path_bytes = u32::try_from(path.len()).expect("a path is shorter than a packet");
-        self.entries.push(Entry { zxid, path_bytes, kind, is_guarded });
+        self.entries.push(ChangeEntry { zxid, path_bytes, kind, is_guarded });
     }
 
     /// Makes room for so many more changes, whose paths have this length together.
@@ -137,7 +137,7 @@ impl Changes {
     /// Its memory, without the ACLs, which it shares with the tree.
     pub fn memory_bytes(&self) -> usize {
         let acl_bytes = self.acls.capacity() * size_of::<(AclList, AclList)>();
-        self.entries.capacity() * size_of::<Entry>() + self.paths.capacity() + acl_bytes
+        self.entries.capacity() * size_of::<ChangeEntry>() + self.paths.capacity() + acl_bytes
     }
 
     /// Removes the changes of this transaction and of later ones, and returns them.
@@ -164,7 +164,7 @@ impl Changes {
 /// The remaining changes of a list.
 #[derive(Clone)]
 pub struct ChangesIter<'a> {
-    entries: &'a [Entry],
+    entries: &'a [ChangeEntry],
     paths: &'a str,
     acls: &'a [(AclList, AclList)],
 }

@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn point_8_a_deletion_sends_one_event_to_a_connection_with_both_watches() {
+    fn a_deletion_sends_one_event_to_a_connection_with_both_watches() {
         let mut w = Watches::default();
         w.watch_data("/a", 1);
         w.watch_children("/a", 1);

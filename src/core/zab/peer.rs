@@ -176,7 +176,7 @@ pub struct OrderingSettings {
     /// How long touches of sessions may take to reach the leader, in ms.
     pub grace_ms: u64,
     /// Set if new sessions are local.
-    pub local_sessions: Option<local::Rules>,
+    pub local_sessions: Option<local::LocalRules>,
     /// How long clients stay connected without a leader, in ms. It must be much less than their timeouts, so that they
     /// can still look for another server.
     pub hold_ms: u64,

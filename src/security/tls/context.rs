@@ -91,7 +91,7 @@ pub struct ServerContext {
     pub config: Arc<ServerConfig>,
     /// `None` if clients are not asked for certificates.
     check: Option<ClientCheck>,
-    identity: Identity,
+    identity: ServerIdentity,
 }
 
 /// The configuration for outgoing connections.
@@ -100,12 +100,12 @@ struct ClientContext {
     config: Arc<ClientConfig>,
     trust: Arc<Trust>,
     /// `None` without a keystore.
-    identity: Option<Identity>,
+    identity: Option<ServerIdentity>,
 }
 
 /// The certificate of a server.
 #[derive(Clone, Debug)]
-pub struct Identity {
+pub struct ServerIdentity {
     /// Prefix of the keys of its store, such as `ssl.keyStore`.
     pub key: &'static str,
     /// The store with the certificate.
@@ -223,13 +223,13 @@ impl StoreFile {
         store.keys.into_iter().next().map(|(key, _)| key).ok_or_else(|| none(&"it has none"))
     }
 
-    fn identity(&self, key: &CertifiedKey, key_file: PathBuf) -> Identity {
+    fn identity(&self, key: &CertifiedKey, key_file: PathBuf) -> ServerIdentity {
         let certificate = key.end_entity_cert().expect("it was read before").clone().into_owned();
         let validity =
             x509_parser::parse_x509_certificate(&certificate).expect("it was read before").1.validity().clone();
         let end = validity.not_after;
         let lifetime = validity.not_after.timestamp() - validity.not_before.timestamp();
-        Identity {
+        ServerIdentity {
             key: self.key,
             file: self.path.clone(),
             key_file,
@@ -392,7 +392,7 @@ impl Source {
     }
 
     /// The server's current certificate.
-    pub fn identity(&self) -> Identity {
+    pub fn identity(&self) -> ServerIdentity {
         locked(&self.newest).identity.clone()
     }
 
@@ -435,17 +435,17 @@ impl PeerSource {
     }
 
     /// The server's current certificate in this role. Assumes that all servers have the same truststores.
-    pub fn identity(&self, role: Role) -> Identity {
+    pub fn identity(&self, role: Role) -> ServerIdentity {
         let identity = match role {
             Role::Server => self.accepting.identity(),
             Role::Client => locked(&self.connecting).identity.clone().expect("a server has a keystore"),
         };
         let is_pinned = self.trust(role).is_some_and(|trust| trust.is_pinned(&identity.certificate));
-        Identity { is_pinned, ..identity }
+        ServerIdentity { is_pinned, ..identity }
     }
 
     /// The current certificates that other servers check.
-    pub fn identities(&self) -> impl Iterator<Item = Identity> {
+    pub fn identities(&self) -> impl Iterator<Item = ServerIdentity> {
         let checked = [Role::Server, Role::Client].into_iter().filter(|role| self.trust(*role).is_some());
         checked.map(|role| self.identity(role))
     }

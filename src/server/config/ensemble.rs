@@ -75,7 +75,7 @@ pub struct EnsembleConfig {
     /// `ringkeeper.dataGuard`.
     pub data_guard: bool,
     /// `localSessionsEnabled`, and with it `localSessionsUpgradingEnabled`.
-    pub local_sessions: Option<local::Rules>,
+    pub local_sessions: Option<local::LocalRules>,
     /// `readonlymode.enabled`: reads are served without a leader.
     pub read_only: bool,
     /// `observerMasterPort`: followers serve observers on this port, and observers connect to it.
@@ -295,7 +295,7 @@ pub(super) fn config(
         db_autocreate: settings.is_on("db.autocreate"),
         local_sessions: settings
             .is_on("localSessionsEnabled")
-            .then(|| local::Rules { upgrading: settings.is_on("localSessionsUpgradingEnabled") }),
+            .then(|| local::LocalRules { upgrading: settings.is_on("localSessionsUpgradingEnabled") }),
         read_only: settings.is_on("readonlymode.enabled"),
         observer_master_port: settings.limit("observerMasterPort"),
         eager_acl_check: settings.is_on("enableEagerACLCheck"),

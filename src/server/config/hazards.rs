@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use ringkeeper_security::tls::context::Identity;
+use ringkeeper_security::tls::context::ServerIdentity;
 
 use super::Config;
 
@@ -41,11 +41,11 @@ impl Config {
     }
 
     /// The server's current certificates, one for each file.
-    pub fn identities(&self) -> Vec<Identity> {
+    pub fn identities(&self) -> Vec<ServerIdentity> {
         let of_clients = self.client_tls.as_ref().map(|tls| tls.source.identity());
         let of_servers = self.ensemble.iter().flat_map(|it| &it.tls).flat_map(|tls| tls.source.identities());
         let of_admin = self.admin_server.as_ref().and_then(|it| it.tls.as_ref()).map(|tls| tls.source.identity());
-        let mut identities: Vec<Identity> = Vec::new();
+        let mut identities: Vec<ServerIdentity> = Vec::new();
         for identity in of_clients.into_iter().chain(of_servers).chain(of_admin) {
             if identities.iter().all(|known| known.file != identity.file) {
                 identities.push(identity);
@@ -56,7 +56,7 @@ impl Config {
 }
 
 /// Risks of a private key and its certificate.
-fn of_key(Identity { file, key_file, lifetime, end, end_text, is_pinned, .. }: &Identity) -> Vec<String> {
+fn of_key(ServerIdentity { file, key_file, lifetime, end, end_text, is_pinned, .. }: &ServerIdentity) -> Vec<String> {
     let mut hazards = Vec::new();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     // If a pinned certificate has expired, the truststore causes a remark.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ringkeeper_common::dns;
 use ringkeeper_core::zab::member::Member;
-use ringkeeper_security::tls::context::{self, Identity, PeerSource};
+use ringkeeper_security::tls::context::{self, PeerSource, ServerIdentity};
 use ringkeeper_security::tls::options::ClientAuth;
 use ringkeeper_security::tls::revocation::Revocation;
 use ringkeeper_security::tls::trust::{self, Role};
@@ -108,7 +108,7 @@ pub(super) fn check_own_names(settings: &mut Settings, tls: &QuorumTls, me: &Mem
     }
 }
 
-fn check_names(settings: &mut Settings, identity: &Identity, me: &Member) {
+fn check_names(settings: &mut Settings, identity: &ServerIdentity, me: &Member) {
     let is_for = |host: &str| trust::is_for_server(&identity.certificate, host);
     let has_address_of = |host: &str| {
         dns::addresses_of(host, 0).is_ok_and(|addresses| addresses.iter().any(|at| is_for(&at.ip().to_string())))

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ringkeeper_security::tls::context::{Identity, Password, Problem, Source, StoreFile};
+use ringkeeper_security::tls::context::{Password, Problem, ServerIdentity, Source, StoreFile};
 use ringkeeper_security::tls::options::{self, ClientAuth, Selection};
 use ringkeeper_security::tls::revocation::files::Location;
 use ringkeeper_security::tls::revocation::{self, Revocation};
@@ -214,12 +214,12 @@ pub(super) fn place_of(settings: &Settings, key: &str) -> KeyLocation {
 /// Why a server with this truststore would refuse this one's certificate in this role. An expiry is left to
 /// [`Config::hazards`].
 pub(super) fn own_certificate_error(
-    identity: &Identity,
+    identity: &ServerIdentity,
     trust: &Trust,
     revocation: Option<&Revocation>,
     role: Role,
 ) -> Option<String> {
-    let Identity { certificate, chain, end, .. } = identity;
+    let ServerIdentity { certificate, chain, end, .. } = identity;
     let now = UnixTime::now();
     if *end <= now.as_secs() as i64 {
         return None;

@@ -38,22 +38,22 @@ impl Aligned {
 }
 
 /// Reads a file from its beginning, directly from the disk.
-pub struct Reader {
+pub struct DirectReader {
     file: File,
     memory: Aligned,
     /// The unread part of the last piece.
     rest: std::ops::Range<usize>,
 }
 
-impl Reader {
+impl DirectReader {
     /// Reads about `piece_bytes` at a time.
-    pub fn open(path: &Path, piece_bytes: usize) -> io::Result<Reader> {
+    pub fn open(path: &Path, piece_bytes: usize) -> io::Result<DirectReader> {
         let file = open(path, OpenOptions::new().read(true))?;
-        Ok(Reader { file, memory: Aligned::new(piece_bytes), rest: 0..0 })
+        Ok(DirectReader { file, memory: Aligned::new(piece_bytes), rest: 0..0 })
     }
 }
 
-impl Read for Reader {
+impl Read for DirectReader {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.rest.is_empty() {
             // All pieces except the last consist of whole blocks, so each begins with one.
@@ -80,7 +80,7 @@ mod tests {
             let bytes: Vec<u8> = (0..len).map(|at| (at / 7) as u8).collect();
             std::fs::write(&path, &bytes).unwrap();
             let mut found = Vec::new();
-            match Reader::open(&path, 2 * BLOCK_BYTES) {
+            match DirectReader::open(&path, 2 * BLOCK_BYTES) {
                 Ok(mut reader) => reader.read_to_end(&mut found).unwrap(),
                 // The file system of the tests' directory does not support it.
                 Err(error) => return assert_eq!(error.kind(), io::ErrorKind::InvalidInput, "{error}"),

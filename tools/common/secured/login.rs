@@ -42,7 +42,7 @@ impl Login {
 #[derive(Clone)]
 pub enum Credentials {
     Password { user: String, password: String },
-    Tickets { library: Arc<Library>, own: Tickets, server: Server },
+    Tickets { library: Arc<Library>, own: Tickets, server: KerberosService },
 }
 
 /// Hides the password.
@@ -57,7 +57,7 @@ impl fmt::Debug for Credentials {
 
 /// Names of the server for Kerberos.
 #[derive(Clone, Debug)]
-pub struct Server {
+pub struct KerberosService {
     /// `zookeeper.server.principal`: the same for all servers.
     pub principal: Option<String>,
     /// `zookeeper.sasl.client.username`: the name of the service on each host.
@@ -68,9 +68,9 @@ pub struct Server {
     pub is_looked_up: bool,
 }
 
-impl Server {
+impl KerberosService {
     fn on(&self, host: &str, own: &Tickets) -> Target {
-        let Server { principal, service, realm, is_looked_up } = self;
+        let KerberosService { principal, service, realm, is_looked_up } = self;
         match (principal, realm) {
             (Some(principal), _) => Target::Principal(own.name_of(principal)),
             (None, Some(realm)) => Target::Principal(format!("{service}/{host}@{realm}")),

@@ -16,7 +16,7 @@ use ringkeeper_security::tls::options::{self, ClientAuth};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 
-use super::login::{Credentials, Login, Server};
+use super::login::{Credentials, KerberosService, Login};
 use crate::text;
 
 /// Variables with `-Dkey=value`. The later one takes precedence.
@@ -196,10 +196,10 @@ impl Sasl {
     }
 }
 
-fn server(properties: &BTreeMap<String, String>) -> Server {
+fn server(properties: &BTreeMap<String, String>) -> KerberosService {
     let text = |key: &str| properties.get(key).filter(|text| !text.is_empty()).cloned();
     let looks_up = text("zookeeper.sasl.client.canonicalize.hostname");
-    Server {
+    KerberosService {
         principal: text("zookeeper.server.principal"),
         service: text("zookeeper.sasl.client.username").unwrap_or_else(|| "zookeeper".to_owned()),
         realm: text("zookeeper.server.realm"),

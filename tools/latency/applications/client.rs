@@ -31,12 +31,12 @@ pub enum Failure {
 
 /// A request, or a part of a multi.
 #[derive(Clone, Copy)]
-pub enum Request<'a> {
+pub enum RecipeRequest<'a> {
     Create(&'a str, &'a [u8], CreateMode),
     Delete(&'a str),
     Set(&'a str, &'a [u8]),
     Check(&'a str),
-    Multi(&'a [Request<'a>]),
+    Multi(&'a [RecipeRequest<'a>]),
     /// `getData`, `getChildren` or `getChildren2`.
     Read(OpCode, &'a str, Watch),
     WatchRecursively(&'a str),
@@ -65,13 +65,13 @@ pub struct Client {
 }
 
 impl Client {
-    pub async fn call(&self, request: Request<'_>) -> Result<Reply, Failure> {
+    pub async fn call(&self, request: RecipeRequest<'_>) -> Result<Reply, Failure> {
         self.send(request);
         self.reply(request).await
     }
 
     /// Sends all requests before it waits for their replies.
-    pub async fn call_all(&self, requests: impl Iterator<Item = Request<'_>> + Clone) -> Result<(), Failure> {
+    pub async fn call_all(&self, requests: impl Iterator<Item = RecipeRequest<'_>> + Clone) -> Result<(), Failure> {
         for request in requests.clone() {
             self.send(request);
         }
@@ -101,11 +101,11 @@ impl Client {
         Ok(())
     }
 
-    fn send(&self, request: Request<'_>) {
+    fn send(&self, request: RecipeRequest<'_>) {
         put_request(&mut self.unsent.borrow_mut(), 0, request.op(), |out| request.encode(out));
     }
 
-    async fn reply(&self, request: Request<'_>) -> Result<Reply, Failure> {
+    async fn reply(&self, request: RecipeRequest<'_>) -> Result<Reply, Failure> {
         let (err, body) = next(&self.replies).await;
         let reply = Reply(body);
         if err != 0 {
@@ -118,27 +118,29 @@ impl Client {
     }
 }
 
-impl Request<'_> {
+impl RecipeRequest<'_> {
     fn op(self) -> OpCode {
         match self {
-            Request::Create(..) => OpCode::Create,
-            Request::Delete(_) => OpCode::Delete,
-            Request::Set(..) => OpCode::SetData,
-            Request::Check(_) => OpCode::Check,
-            Request::Multi(_) => OpCode::Multi,
-            Request::Read(op, ..) => op,
-            Request::WatchRecursively(_) => OpCode::AddWatch,
-            Request::Sync(_) => OpCode::Sync,
-            Request::Close => OpCode::CloseSession,
+            RecipeRequest::Create(..) => OpCode::Create,
+            RecipeRequest::Delete(_) => OpCode::Delete,
+            RecipeRequest::Set(..) => OpCode::SetData,
+            RecipeRequest::Check(_) => OpCode::Check,
+            RecipeRequest::Multi(_) => OpCode::Multi,
+            RecipeRequest::Read(op, ..) => op,
+            RecipeRequest::WatchRecursively(_) => OpCode::AddWatch,
+            RecipeRequest::Sync(_) => OpCode::Sync,
+            RecipeRequest::Close => OpCode::CloseSession,
         }
     }
 
     fn path(&self) -> Option<&str> {
         match *self {
-            Request::Create(path, ..) | Request::Set(path, _) | Request::Read(_, path, _) => Some(path),
-            Request::Delete(path) | Request::Check(path) => Some(path),
-            Request::WatchRecursively(path) | Request::Sync(path) => Some(path),
-            Request::Multi(_) | Request::Close => None,
+            RecipeRequest::Create(path, ..) | RecipeRequest::Set(path, _) | RecipeRequest::Read(_, path, _) => {
+                Some(path)
+            }
+            RecipeRequest::Delete(path) | RecipeRequest::Check(path) => Some(path),
+            RecipeRequest::WatchRecursively(path) | RecipeRequest::Sync(path) => Some(path),
+            RecipeRequest::Multi(_) | RecipeRequest::Close => None,
         }
     }
 
@@ -147,26 +149,26 @@ impl Request<'_> {
             out.put_string(path);
         }
         match self {
-            Request::Create(_, data, mode) => {
+            RecipeRequest::Create(_, data, mode) => {
                 out.put_buffer(Some(data));
                 AclList::OPEN.encode(out);
                 out.put_int(mode as i32);
             }
-            Request::Set(_, data) => {
+            RecipeRequest::Set(_, data) => {
                 out.put_buffer(Some(data));
                 out.put_int(ANY_VERSION);
             }
-            Request::Delete(_) | Request::Check(_) => out.put_int(ANY_VERSION),
-            Request::Multi(parts) => {
+            RecipeRequest::Delete(_) | RecipeRequest::Check(_) => out.put_int(ANY_VERSION),
+            RecipeRequest::Multi(parts) => {
                 for part in parts {
                     MultiHeader { op: part.op() as i32, done: false, err: -1 }.encode(out);
                     part.encode(out);
                 }
                 MultiHeader::END.encode(out);
             }
-            Request::Read(_, _, watch) => out.put_bool(watch == Watch::Yes),
-            Request::WatchRecursively(_) => out.put_int(RECURSIVE),
-            Request::Sync(_) | Request::Close => {}
+            RecipeRequest::Read(_, _, watch) => out.put_bool(watch == Watch::Yes),
+            RecipeRequest::WatchRecursively(_) => out.put_int(RECURSIVE),
+            RecipeRequest::Sync(_) | RecipeRequest::Close => {}
         }
     }
 }
@@ -199,7 +201,7 @@ impl Reply {
     }
 }
 
-impl fmt::Display for Request<'_> {
+impl fmt::Display for RecipeRequest<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.op())?;
         self.path().map_or(Ok(()), |path| write!(f, " of {path}"))

@@ -15,7 +15,7 @@ use ringkeeper_core::proto::ErrorCode;
 use ringkeeper_core::proto::client::EventType;
 use ringkeeper_core::proto::op::{CreateMode, OpCode};
 
-use super::client::{Client, Failure, Reply, Request, Watch};
+use super::client::{Client, Failure, RecipeRequest, Reply, Watch};
 use crate::options::{LoadOptions, Op};
 use crate::request::{Key, Payloads};
 
@@ -71,7 +71,7 @@ impl Recipe {
         let is_member = matches!(self.op, Op::Discovery | Op::Poll);
         let mode = if is_member { CreateMode::Ephemeral } else { CreateMode::Persistent };
         for some in paths.chunks(BULK_OUTSTANDING) {
-            client.call_all(some.iter().map(|path| Request::Create(path, self.data(0), mode))).await?;
+            client.call_all(some.iter().map(|path| RecipeRequest::Create(path, self.data(0), mode))).await?;
         }
         self.present.replace(paths.into());
         Ok(())
@@ -79,10 +79,10 @@ impl Recipe {
 
     /// Waits until the server of this session has the znodes, and sets the first watch.
     pub async fn join(&self, session: usize, client: &Client) -> Result<(), Failure> {
-        client.call(Request::Sync(&self.base)).await?;
+        client.call(RecipeRequest::Sync(&self.base)).await?;
         match self.op {
             Op::Discovery if session != WRITER => self.list(client, Watch::Yes).await.map(drop),
-            Op::Cache if session != WRITER => client.call(Request::WatchRecursively(&self.base)).await.map(drop),
+            Op::Cache if session != WRITER => client.call(RecipeRequest::WatchRecursively(&self.base)).await.map(drop),
             _ => Ok(()),
         }
     }
@@ -103,7 +103,7 @@ impl Recipe {
     pub async fn clean_up(&self, client: &Client) -> Result<(), Failure> {
         let paths: Vec<String> = self.extra.take().into_iter().chain(self.present.take().into_iter().rev()).collect();
         for some in paths.chunks(BULK_OUTSTANDING) {
-            client.call_all(some.iter().map(|path| Request::Delete(path))).await?;
+            client.call_all(some.iter().map(|path| RecipeRequest::Delete(path))).await?;
         }
         Ok(())
     }
@@ -111,7 +111,8 @@ impl Recipe {
     async fn lock(&self, number: u64, client: &Client) -> Result<(), Failure> {
         let guid = u128::from(number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         let prefix = format!("{}/_c_{guid:032x}-lock-", self.base);
-        let own = client.call(Request::Create(&prefix, self.data(0), CreateMode::EphemeralSequential)).await?.path()?;
+        let own =
+            client.call(RecipeRequest::Create(&prefix, self.data(0), CreateMode::EphemeralSequential)).await?.path()?;
         let turn = sequence(own.as_bytes());
         loop {
             let list = self.list(client, Watch::No).await?;
@@ -119,7 +120,7 @@ impl Recipe {
             let earlier = names.iter().map(|name| (sequence(name), name)).filter(|(other, _)| *other < turn);
             let Some((_, name)) = earlier.max() else { break };
             let predecessor = self.child(name);
-            match client.call(Request::Read(OpCode::GetData, &predecessor, Watch::Yes)).await {
+            match client.call(RecipeRequest::Read(OpCode::GetData, &predecessor, Watch::Yes)).await {
                 Ok(_) => client.event(EventType::NodeDeleted, &predecessor).await?,
                 Err(Failure::Refused(err, _)) if err == ErrorCode::NoNode.code() => {}
                 Err(failure) => return Err(failure),
@@ -128,19 +129,24 @@ impl Recipe {
         if self.holder.replace(turn) >= turn {
             return Err(Failure::Wrong(format!("{own} got the lock out of order")));
         }
-        client.call(Request::Delete(&own)).await.map(drop)
+        client.call(RecipeRequest::Delete(&own)).await.map(drop)
     }
 
     async fn queue(&self, number: u64, client: &Client) -> Result<(), Failure> {
         let prefix = format!("{}/log-", self.base);
-        let append = Request::Create(&prefix, self.data(number), CreateMode::PersistentSequential);
-        let own = client.call(Request::Multi(&[append, Request::Check(&self.base)])).await?.first_path()?;
+        let append = RecipeRequest::Create(&prefix, self.data(number), CreateMode::PersistentSequential);
+        let own = client.call(RecipeRequest::Multi(&[append, RecipeRequest::Check(&self.base)])).await?.first_path()?;
         self.names_with(&self.list(client, Watch::No).await?, &own)?;
         self.read(client, &own, number).await?;
         self.present.borrow_mut().push_back(own);
         let oldest = self.present.borrow_mut().pop_front().expect("one was just added");
         let pointer = number.to_string();
-        client.call(Request::Multi(&[Request::Delete(&oldest), Request::Set(&self.base, pointer.as_bytes())])).await?;
+        client
+            .call(RecipeRequest::Multi(&[
+                RecipeRequest::Delete(&oldest),
+                RecipeRequest::Set(&self.base, pointer.as_bytes()),
+            ]))
+            .await?;
         Ok(())
     }
 
@@ -148,8 +154,8 @@ impl Recipe {
         let member = self.member(u64::from(self.keys) + number / 2);
         let joins = number.is_multiple_of(2);
         if session == WRITER {
-            let join = Request::Create(&member, self.data(0), CreateMode::Ephemeral);
-            client.call(if joins { join } else { Request::Delete(&member) }).await?;
+            let join = RecipeRequest::Create(&member, self.data(0), CreateMode::Ephemeral);
+            client.call(if joins { join } else { RecipeRequest::Delete(&member) }).await?;
             self.extra.replace(joins.then_some(member));
             return Ok(());
         }
@@ -160,7 +166,7 @@ impl Recipe {
     }
 
     async fn poll(&self, client: &Client) -> Result<(), Failure> {
-        let list = client.call(Request::Read(OpCode::GetChildren, &self.base, Watch::No)).await?;
+        let list = client.call(RecipeRequest::Read(OpCode::GetChildren, &self.base, Watch::No)).await?;
         let names = list.names()?;
         self.check_count(&names, self.keys as usize)?;
         for name in names {
@@ -174,9 +180,9 @@ impl Recipe {
         let directory = self.directory((number / 4 % u64::from(self.keys)) as u32);
         let path = format!("{directory}/{:032x}", u64::from(self.keys) + number / 4);
         let (request, event) = match number % 4 {
-            0 => (Request::Create(&path, self.data(number), CreateMode::Persistent), EventType::NodeCreated),
-            3 => (Request::Delete(&path), EventType::NodeDeleted),
-            _ => (Request::Set(&path, self.data(number)), EventType::NodeDataChanged),
+            0 => (RecipeRequest::Create(&path, self.data(number), CreateMode::Persistent), EventType::NodeCreated),
+            3 => (RecipeRequest::Delete(&path), EventType::NodeDeleted),
+            _ => (RecipeRequest::Set(&path, self.data(number)), EventType::NodeDataChanged),
         };
         let exists = event != EventType::NodeDeleted;
         if session == WRITER {
@@ -189,12 +195,12 @@ impl Recipe {
     }
 
     async fn list(&self, client: &Client, watch: Watch) -> Result<Reply, Failure> {
-        client.call(Request::Read(OpCode::GetChildren2, &self.base, watch)).await
+        client.call(RecipeRequest::Read(OpCode::GetChildren2, &self.base, watch)).await
     }
 
     /// Reads a znode that the operation with this number has written.
     async fn read(&self, client: &Client, path: &str, number: u64) -> Result<(), Failure> {
-        let reply = client.call(Request::Read(OpCode::GetData, path, Watch::No)).await?;
+        let reply = client.call(RecipeRequest::Read(OpCode::GetData, path, Watch::No)).await?;
         if reply.data()? == self.data(number) { Ok(()) } else { Err(Failure::Wrong(format!("other data in {path}"))) }
     }
 

@@ -25,7 +25,7 @@ impl JavaRegex {
     pub fn new(pattern: &str) -> Result<JavaRegex, String> {
         let rest = pattern.strip_prefix("(?i)");
         let tokens = tokens(rest.unwrap_or(pattern))?.into_iter().peekable();
-        let mut parser = Parser { tokens, ignores_case: rest.is_some(), out: String::new() };
+        let mut parser = RegexParser { tokens, ignores_case: rest.is_some(), out: String::new() };
         parser.alternatives(0)?;
         if parser.tokens.next().is_some() {
             return Err("a ) has no (".to_owned());
@@ -99,7 +99,7 @@ fn expand(replacement: &str, groups: &Captures<'_>, out: &mut String) -> Result<
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Token {
+enum RegexToken {
     /// A character that may be an operator.
     Plain(char),
     /// A character that is escaped or quoted.
@@ -110,33 +110,33 @@ enum Token {
     Anchor(char),
 }
 
-fn tokens(pattern: &str) -> Result<Vec<Token>, String> {
-    const ESCAPES: [(&str, Token); 15] = [
-        ("d", Token::Class(r"\d")),
-        ("D", Token::Class(r"\D")),
-        ("s", Token::Class(r"\s")),
-        ("S", Token::Class(r"\S")),
-        ("w", Token::Class(r"\w")),
-        ("W", Token::Class(r"\W")),
-        ("p{Alnum}", Token::Class("[:alnum:]")),
-        ("p{Alpha}", Token::Class("[:alpha:]")),
-        ("p{Digit}", Token::Class("[:digit:]")),
-        ("p{Lower}", Token::Class("[:lower:]")),
-        ("p{Upper}", Token::Class("[:upper:]")),
-        ("t", Token::Literal('\t')),
-        ("A", Token::Anchor('^')),
-        ("z", Token::Anchor('$')),
-        ("Z", Token::Anchor('$')),
+fn tokens(pattern: &str) -> Result<Vec<RegexToken>, String> {
+    const ESCAPES: [(&str, RegexToken); 15] = [
+        ("d", RegexToken::Class(r"\d")),
+        ("D", RegexToken::Class(r"\D")),
+        ("s", RegexToken::Class(r"\s")),
+        ("S", RegexToken::Class(r"\S")),
+        ("w", RegexToken::Class(r"\w")),
+        ("W", RegexToken::Class(r"\W")),
+        ("p{Alnum}", RegexToken::Class("[:alnum:]")),
+        ("p{Alpha}", RegexToken::Class("[:alpha:]")),
+        ("p{Digit}", RegexToken::Class("[:digit:]")),
+        ("p{Lower}", RegexToken::Class("[:lower:]")),
+        ("p{Upper}", RegexToken::Class("[:upper:]")),
+        ("t", RegexToken::Literal('\t')),
+        ("A", RegexToken::Anchor('^')),
+        ("z", RegexToken::Anchor('$')),
+        ("Z", RegexToken::Anchor('$')),
     ];
     let mut tokens = Vec::new();
     let mut rest = pattern;
     while let Some((plain, escaped)) = rest.split_once('\\') {
-        tokens.extend(plain.chars().map(Token::Plain));
+        tokens.extend(plain.chars().map(RegexToken::Plain));
         let first = escaped.chars().next().ok_or("it ends with a backslash")?;
         rest = &escaped[first.len_utf8()..];
         if first == 'Q' {
             let (quoted, after) = rest.split_once("\\E").unwrap_or((rest, ""));
-            tokens.extend(quoted.chars().map(Token::Literal));
+            tokens.extend(quoted.chars().map(RegexToken::Literal));
             rest = after;
         } else if first.is_ascii_alphanumeric() {
             let known = ESCAPES.iter().find(|(name, _)| escaped.starts_with(name));
@@ -144,10 +144,10 @@ fn tokens(pattern: &str) -> Result<Vec<Token>, String> {
             tokens.push(*token);
             rest = &escaped[name.len()..];
         } else {
-            tokens.push(Token::Literal(first));
+            tokens.push(RegexToken::Literal(first));
         }
     }
-    tokens.extend(rest.chars().map(Token::Plain));
+    tokens.extend(rest.chars().map(RegexToken::Plain));
     Ok(tokens)
 }
 
@@ -158,19 +158,19 @@ struct Shape {
     has_group: bool,
 }
 
-struct Parser {
-    tokens: Peekable<vec::IntoIter<Token>>,
+struct RegexParser {
+    tokens: Peekable<vec::IntoIter<RegexToken>>,
     /// `(?i)`. The flag of `regex_lite` is not used, because it folds only a part of a range with both cases.
     ignores_case: bool,
     out: String,
 }
 
-impl Parser {
+impl RegexParser {
     fn take(&mut self, operator: char) -> bool {
-        self.tokens.next_if_eq(&Token::Plain(operator)).is_some()
+        self.tokens.next_if_eq(&RegexToken::Plain(operator)).is_some()
     }
 
-    /// Like [`Parser::take`], for an operator that needs no translation.
+    /// Like [`RegexParser::take`], for an operator that needs no translation.
     fn copy(&mut self, operator: char) -> bool {
         let is_there = self.take(operator);
         if is_there {
@@ -201,7 +201,7 @@ impl Parser {
         let mut shape = Shape::default();
         loop {
             let mut can_be_empty = true;
-            while let Some(token) = self.tokens.next_if(|token| !matches!(token, Token::Plain('|' | ')'))) {
+            while let Some(token) = self.tokens.next_if(|token| !matches!(token, RegexToken::Plain('|' | ')'))) {
                 let piece = self.piece(token, depth)?;
                 can_be_empty &= piece.can_be_empty;
                 shape.has_group |= piece.has_group;
@@ -214,17 +214,19 @@ impl Parser {
     }
 
     /// Translates an atom that begins with `token`, and its quantifier.
-    fn piece(&mut self, token: Token, depth: usize) -> Result<Shape, String> {
+    fn piece(&mut self, token: RegexToken, depth: usize) -> Result<Shape, String> {
         let mut inner = Shape::default();
         let mut is_group = false;
         match token {
-            Token::Plain(anchor @ ('^' | '$')) | Token::Anchor(anchor) => {
+            RegexToken::Plain(anchor @ ('^' | '$')) | RegexToken::Anchor(anchor) => {
                 self.out.push(anchor);
                 return Ok(Shape { can_be_empty: true, has_group: false });
             }
-            Token::Plain(c @ ('*' | '+' | '?' | '{')) => return Err(format!("{c} is invalid or not supported here")),
-            Token::Plain('(') if depth == DEPTH_MAX => return Err("its groups are nested too deeply".to_owned()),
-            Token::Plain('(') => {
+            RegexToken::Plain(c @ ('*' | '+' | '?' | '{')) => {
+                return Err(format!("{c} is invalid or not supported here"));
+            }
+            RegexToken::Plain('(') if depth == DEPTH_MAX => return Err("its groups are nested too deeply".to_owned()),
+            RegexToken::Plain('(') => {
                 self.out.push('(');
                 is_group = !self.copy('?');
                 if !is_group && !self.copy(':') {
@@ -235,14 +237,14 @@ impl Parser {
                     return Err("a ( has no )".to_owned());
                 }
             }
-            Token::Plain('[') => self.class()?,
-            Token::Plain('.') => self.out.push('.'),
-            Token::Plain(c) | Token::Literal(c) => {
+            RegexToken::Plain('[') => self.class()?,
+            RegexToken::Plain('.') => self.out.push('.'),
+            RegexToken::Plain(c) | RegexToken::Literal(c) => {
                 self.out.push('[');
                 self.put_range(c, c);
                 self.out.push(']');
             }
-            Token::Class(class) => {
+            RegexToken::Class(class) => {
                 self.out.push('[');
                 self.put_class(class);
                 self.out.push(']');
@@ -275,7 +277,9 @@ impl Parser {
             return Ok(None);
         }
         let mut counts = String::new();
-        while let Some(Token::Plain(c)) = self.tokens.next_if(|token| matches!(token, Token::Plain('0'..='9' | ','))) {
+        while let Some(RegexToken::Plain(c)) =
+            self.tokens.next_if(|token| matches!(token, RegexToken::Plain('0'..='9' | ',')))
+        {
             counts.push(c);
         }
         // `regex_lite` would drop the groups of such a piece.
@@ -297,14 +301,14 @@ impl Parser {
         let mut is_first = true;
         loop {
             match self.tokens.next().ok_or("a [ has no ]")? {
-                Token::Plain(']') if !is_first => break,
-                Token::Plain('&') if self.take('&') => return Err("&& in a class is not supported".to_owned()),
-                Token::Class(class) => self.put_class(class),
+                RegexToken::Plain(']') if !is_first => break,
+                RegexToken::Plain('&') if self.take('&') => return Err("&& in a class is not supported".to_owned()),
+                RegexToken::Class(class) => self.put_class(class),
                 token => {
                     let mut last = token;
                     let mut ahead = self.tokens.clone();
-                    if ahead.next() == Some(Token::Plain('-'))
-                        && let Some(end) = ahead.next().filter(|end| *end != Token::Plain(']'))
+                    if ahead.next() == Some(RegexToken::Plain('-'))
+                        && let Some(end) = ahead.next().filter(|end| *end != RegexToken::Plain(']'))
                     {
                         self.tokens = ahead;
                         last = end;
@@ -320,10 +324,10 @@ impl Parser {
 }
 
 /// A single character of a class, or an end of a range.
-fn member(token: Token) -> Result<char, String> {
+fn member(token: RegexToken) -> Result<char, String> {
     match token {
-        Token::Plain('[') => Err("a class in a class is not supported".to_owned()),
-        Token::Plain(c) | Token::Literal(c) => Ok(c),
-        Token::Class(_) | Token::Anchor(_) => Err("a class has an invalid escape".to_owned()),
+        RegexToken::Plain('[') => Err("a class in a class is not supported".to_owned()),
+        RegexToken::Plain(c) | RegexToken::Literal(c) => Ok(c),
+        RegexToken::Class(_) | RegexToken::Anchor(_) => Err("a class has an invalid escape".to_owned()),
     }
 }

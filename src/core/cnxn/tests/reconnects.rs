@@ -56,7 +56,7 @@ fn a_standalone_server_ends_a_slow_handshake_and_reads_wait_for_earlier_writes()
         let mut world = World::new(Settings::default());
         if is_local {
             let sessions = Sessions::new(2_000, 0, SessionId(7));
-            world.pipeline.keep_local_sessions(LocalSessions::new(sessions, local::Rules { upgrading: false }));
+            world.pipeline.keep_local_sessions(LocalSessions::new(sessions, local::LocalRules { upgrading: false }));
         }
         let old = world.client();
         world.create(old, 1, "/a");

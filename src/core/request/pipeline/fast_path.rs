@@ -150,7 +150,7 @@ mod tests {
         let open = |session| OrderingRequest::OpenSession { cnxn: OWN, timeout_ms: 4000, session };
         pipeline.handle(Instant(0), WallMs(0), open(Some(GLOBAL)));
         if has(4) {
-            let rules = local::Rules { upgrading: has(5) };
+            let rules = local::LocalRules { upgrading: has(5) };
             pipeline.keep_local_sessions(LocalSessions::new(Sessions::new(500, 0, FIRST_LOCAL), rules));
             pipeline.handle(Instant(0), WallMs(0), open(None));
             assert!(pipeline.is_local(FIRST_LOCAL));

@@ -32,7 +32,7 @@ impl Peer {
         if self.ordering.read_only_after_ms.is_some_and(is_due) && !self.integrity.is_lost() && is_free {
             tracing::info!("Read-only server started");
             self.output.effects.push(Effect::ServeReadOnly(replica.tree().clone()));
-            let rules = local::Rules { upgrading: false };
+            let rules = local::LocalRules { upgrading: false };
             // These sessions end with this service. The next role reserves its ids from here on, so that it does not
             // use theirs.
             let first_session = self.first_session(wall);
@@ -49,7 +49,7 @@ impl Peer {
         }
     }
 
-    pub(super) fn new_local_sessions(&self, rules: local::Rules, first_session: SessionId) -> LocalSessions {
+    pub(super) fn new_local_sessions(&self, rules: local::LocalRules, first_session: SessionId) -> LocalSessions {
         let sessions = Sessions::new(self.settings.tick_ms, self.ordering.grace_ms, first_session);
         LocalSessions::new(sessions, rules)
     }

@@ -172,7 +172,7 @@ struct Cluster {
     observing: ObserverSettings,
     /// How many elections servers have started.
     elections: usize,
-    local_sessions: Option<local::Rules>,
+    local_sessions: Option<local::LocalRules>,
     read_only_after_ms: Option<u64>,
     throttle: throttle::Settings,
     /// Servers that know and announce only the features of Apache's.

@@ -8,7 +8,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_lite::{AsyncReadExt as _, AsyncWriteExt as _, future};
 use ringkeeper_core::auth::kerberos;
-use ringkeeper_core::auth::quorum::{AcceptedCredentials, Account, Exchange, Failure, MechanismInput, Settings, Step};
+use ringkeeper_core::auth::quorum::{
+    AcceptedCredentials, Account, Exchange, Failure, LoginStep, MechanismInput, Settings,
+};
 use ringkeeper_security::gssapi::{Context, Credential, Library, Target};
 use ringkeeper_security::tls::channel::BUFFER_MIN;
 
@@ -105,7 +107,7 @@ async fn advance(
     mut exchange: Exchange,
     permits: &Rc<Semaphore>,
     received: &mut BytesMut,
-) -> io::Result<(Exchange, Result<Step, Failure>)> {
+) -> io::Result<(Exchange, Result<LoginStep, Failure>)> {
     if !exchange.may_wait() {
         let step = exchange.step(received);
         return Ok((exchange, step));
@@ -139,9 +141,9 @@ async fn run_exchange(
         let step;
         (exchange, step) = advance(exchange, permits, received).await?;
         match step {
-            Ok(Step::Send(bytes)) => stream.write_all(&bytes).await?,
-            Ok(Step::Done(bytes)) => return stream.write_all(&bytes).await,
-            Ok(Step::Receive) => {
+            Ok(LoginStep::Send(bytes)) => stream.write_all(&bytes).await?,
+            Ok(LoginStep::Done(bytes)) => return stream.write_all(&bytes).await,
+            Ok(LoginStep::Receive) => {
                 let is_optional = exchange.is_optional();
                 let silent = async {
                     if !is_optional {

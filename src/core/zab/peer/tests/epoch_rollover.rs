@@ -494,7 +494,7 @@ fn an_epoch_known_only_to_its_leader_is_used_again() {
 /// Both local sessions and those that became global continue.
 #[test]
 fn local_sessions_outlast_an_epoch() {
-    let rules = local::Rules { upgrading: true };
+    let rules = local::LocalRules { upgrading: true };
     let mut c = Cluster { local_sessions: Some(rules), last_counter: 2, ..Cluster::new(THREE) };
     for id in 1..=3 {
         c.start(id);

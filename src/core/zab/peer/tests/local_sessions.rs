@@ -4,7 +4,7 @@ use super::*;
 use crate::proto::ErrorCode;
 use crate::request::results::EndedBy;
 
-const RULES: local::Rules = local::Rules { upgrading: true };
+const RULES: local::LocalRules = local::LocalRules { upgrading: true };
 
 const THREE: &str = "server.1=h:1:2:participant\nserver.2=h:3:4:participant\nserver.3=h:5:6:participant\nversion=0";
 
@@ -17,7 +17,7 @@ fn start(mut c: Cluster) -> Cluster {
     c
 }
 
-fn three_with(rules: local::Rules) -> Cluster {
+fn three_with(rules: local::LocalRules) -> Cluster {
     start(Cluster { local_sessions: Some(rules), ..Cluster::new(THREE) })
 }
 
@@ -98,7 +98,7 @@ fn the_first_ephemeral_makes_a_local_session_global() {
 
 #[test]
 fn without_upgrades_a_local_session_has_no_ephemerals() {
-    let mut c = three_with(local::Rules { upgrading: false });
+    let mut c = three_with(local::LocalRules { upgrading: false });
     for at in [1, 3] {
         let session = open_local(&mut c, at);
         c.server(1).disk_stuck = true;

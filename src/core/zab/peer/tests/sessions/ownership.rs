@@ -354,7 +354,7 @@ fn lost_owners_are_detected() {
 
 #[test]
 fn no_write_overtakes_a_request_that_apaches_leader_does_not_know() {
-    for local_sessions in [None, Some(local::Rules { upgrading: false })] {
+    for local_sessions in [None, Some(local::LocalRules { upgrading: false })] {
         let mut c = Cluster { local_sessions, strangers: BTreeSet::from([3]), ..Cluster::new(THREE) };
         for id in 1..=3 {
             c.start(id);
@@ -391,7 +391,7 @@ fn the_expiry_of_a_session_is_no_result_of_a_write() {
 /// The old connection's write is proposed, and its server connects again before the commit.
 #[test]
 fn a_local_session_continues_after_a_write_of_its_closed_connection() {
-    let mut c = Cluster { local_sessions: Some(local::Rules { upgrading: false }), ..Cluster::new(THREE) };
+    let mut c = Cluster { local_sessions: Some(local::LocalRules { upgrading: false }), ..Cluster::new(THREE) };
     for id in 1..=3 {
         c.start(id);
     }
