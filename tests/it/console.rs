@@ -393,6 +393,7 @@ fn every_member_tells_the_same() {
     holder.call(&create("/lock", None)).ok();
     holder.call(&create_ephemeral("/lock/b-lock-0000000007")).ok();
     waiter.call(&create_ephemeral("/lock/a-lock-0000000012")).ok();
+    ensemble.servers[here].client().call(&sync("/lock")).ok();
     let turns = wait_for("the addresses", || {
         let queue = told(&admins[here], "queue?path=/lock");
         let turns = queue["turns"].as_array().expect("a list").clone();

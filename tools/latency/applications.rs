@@ -163,8 +163,8 @@ impl<'a> Tasks<'a> {
     fn advance(&mut self, io: &mut Io, session: usize) -> Completed {
         let polled = self.tasks[session].as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop()));
         let mut unsent = self.clients[session].unsent.borrow_mut();
-        for request in frame::RecipeRequest::all(&unsent) {
-            io.send(session, request.op, |out, xid| frame::RecipeRequest { xid, ..request }.put(out));
+        for request in frame::Request::all(&unsent) {
+            io.send(session, request.op, |out, xid| frame::Request { xid, ..request }.put(out));
         }
         unsent.clear();
         let Poll::Ready(result) = polled else { return None };

@@ -176,7 +176,6 @@ struct LearnerHandler {
     /// This server's tree when it sent the history.
     tree: Option<TreeDigest>,
     kind: PeerKind,
-
     /// Whether one COMMIT is enough for all transactions up to it, once the learner serves.
     knows_batches: bool,
     /// Whether the learner has sent requests since the last proposal.
@@ -449,7 +448,6 @@ impl Leader {
             synced_to: Zxid::ZERO,
             tree: None,
             kind: PeerKind::Apache,
-
             knows_batches: false,
             has_new_requests: false,
             awaits: Zxid::ZERO,

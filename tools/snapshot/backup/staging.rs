@@ -120,7 +120,7 @@ impl Staging {
         Ok(ranges)
     }
 
-    /// Begins a range with the snapshot of `state`, which comes from `origin`. `is_first` is set if the backup is empty.
+    /// Begins a range with the snapshot of `state`, which comes from `origin`. `is_first`: the backup is empty.
     fn begin_range(
         &self,
         writer: &mut ApacheLogsWriter,

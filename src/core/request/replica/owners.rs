@@ -34,7 +34,6 @@ pub(super) struct Owners {
     by_session: BySession<Owner>,
     /// The sessions of this server's clients, without those in [`State::Closed`].
     open: BTreeMap<CnxnId, SessionId>,
-
     /// The sessions whose connection has had to repeat its handshake.
     repeated: BTreeSet<SessionId>,
     /// Counts the fences of this server.

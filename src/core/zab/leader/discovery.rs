@@ -108,7 +108,6 @@ impl Leader {
         learner.observer = observer;
         learner.stage = HandlerStage::WaitsForEpoch;
         learner.kind = info.kind;
-
         learner.knows_batches = info.knows_batches;
         self.note_keeper(sid, info.kind);
         self.note_release(sid, info.kind == PeerKind::Apache3_4);

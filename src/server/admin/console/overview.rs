@@ -52,7 +52,7 @@ impl Console {
             "port": self.monitor.client_port(PortKind::Plain, self.monitor.membership_in(order).as_deref()),
             "role": total.role,
             "id": ensemble.map(|ensemble| ensemble.my_id.0),
-            "leader": ensemble.filter(|_| leader >= 0).map(|_| leader),
+            "leader": (ensemble.is_some() && leader >= 0).then_some(leader),
             "time": wall.0,
             "uptime_ms": self.telemetry.start.elapsed().as_millis() as u64,
             "zxid": total.zxid.to_string(),
