@@ -166,7 +166,7 @@ impl Cnxns {
     }
 
     /// Lets the next few connections send their events.
-    pub(super) fn deliver_some(&mut self) {
+    pub(super) fn send_deferred(&mut self) {
         while !self.work.is_spent() {
             let Some(id) = self.deferred_sends.pop_front() else { return };
             self.work.spend(cost::SEND);

@@ -69,7 +69,7 @@ impl Cnxns {
             Phase::New => return None,
             Phase::Command => Wait::Command,
             Phase::Handshake(_) => Wait::Handshake,
-            _ if !cnxn.listings.is_empty() => Wait::LongReply,
+            _ if !cnxn.long_replies.is_empty() => Wait::LongReply,
             _ if cnxn.queued() > OUTPUT_PAUSE_BYTES || flow.output_is_tight && cnxn.unsent() > 0 => Wait::Output,
             _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Verifying { .. })) => Wait::Login,
             Phase::Fencing(_) if uses_tree() => Wait::Fence,

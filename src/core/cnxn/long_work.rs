@@ -27,7 +27,7 @@ const JOBS: [fn(&mut Cnxns); 5] = [
     Cnxns::continue_replies,
     Cnxns::remove_watches,
     Cnxns::deliver_queued,
-    Cnxns::deliver_some,
+    Cnxns::send_deferred,
     Cnxns::admit_large_reads,
 ];
 
@@ -36,12 +36,12 @@ impl Cnxns {
     #[inline]
     pub fn has_deferred_work(&self) -> bool {
         let has_events = !self.events.is_empty() || !self.deferred_sends.is_empty();
-        self.is_contended() || has_events || !self.listings.is_empty() || self.watches.has_pending_removals()
+        self.is_contended() || has_events || !self.long_replies.is_empty() || self.watches.has_pending_removals()
     }
 
     /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
     pub fn has_long_replies(&self) -> bool {
-        !self.listings.is_empty()
+        !self.long_replies.is_empty()
     }
 
     /// Begins a turn, and continues the work that earlier ones have left.
@@ -96,9 +96,9 @@ impl Cnxns {
 
     fn continue_replies(&mut self) {
         while !self.work.is_spent()
-            && let Some(id) = self.listings.pop_front()
+            && let Some(id) = self.long_replies.pop_front()
         {
-            self.continue_listing(id);
+            self.continue_long_reply(id);
             self.work.spend(cost::SEND);
         }
         self.check_watch_limit();

@@ -31,9 +31,9 @@ mod handshakes;
 pub mod journal;
 pub mod large_replies;
 mod leases;
-mod listing;
 mod liveness;
 pub mod logins;
+mod long_reply;
 mod long_work;
 mod look_ahead;
 mod namespaces;
@@ -117,7 +117,7 @@ pub struct Cnxns {
     /// Connections with events that wait for their turn to send, in order.
     deferred_sends: VecDeque<CnxnId>,
     /// Connections with replies that are built in steps, which take turns.
-    listings: VecDeque<CnxnId>,
+    long_replies: VecDeque<CnxnId>,
     /// What is left of this turn.
     work: WorkBudget,
     /// The kind of long work that came first in the last turn.
@@ -171,7 +171,7 @@ impl Cnxns {
             lists: ListCache::default(),
             events: EventQueue::default(),
             deferred_sends: VecDeque::new(),
-            listings: VecDeque::new(),
+            long_replies: VecDeque::new(),
             work: WorkBudget::default(),
             first_job: 0,
             ordering_requests: Vec::new(),

@@ -3,7 +3,7 @@
 
 use super::Cnxns;
 use super::close_reason::CloseReason;
-use super::listing::{Content, Listing};
+use super::long_reply::{Content, LongReply};
 use super::settings::OUTPUT_BUDGET_BYTES_MIN;
 use super::state::Cnxn;
 use crate::request::long_read::{BYTES_PER_STEP, ShardState};
@@ -51,7 +51,7 @@ impl Cnxn {
     /// Begins a new buffer if this one is large. Long replies have places in it, so it stays while there are any.
     #[inline]
     pub(super) fn spill_if_full(&mut self) {
-        if self.out.len() - self.out_largest > OUTPUT_PAUSE_BYTES && self.listings.is_empty() {
+        if self.out.len() - self.out_largest > OUTPUT_PAUSE_BYTES && self.long_replies.is_empty() {
             self.out.shrink_to_fit();
             self.spilled_bytes = self.queued();
             self.out_largest = 0;
@@ -67,8 +67,8 @@ impl Cnxn {
         if self.pending.is_empty() {
             self.pending.shrink_to(PENDING_KEPT);
         }
-        if self.listings.is_empty() {
-            self.listings.shrink_to_fit();
+        if self.long_replies.is_empty() {
+            self.long_replies.shrink_to_fit();
         }
         if self.spilled.is_empty() {
             self.spilled.shrink_to_fit();
@@ -93,17 +93,17 @@ impl Cnxns {
         }
         cnxn.out_largest = 0;
         // While a reply is incomplete, nothing after it is sent, and the connection is not closed.
-        if cnxn.is_listing() {
-            let at = cnxn.listings[0].at;
-            for listing in &mut cnxn.listings {
-                listing.at -= at;
+        if cnxn.has_long_reply() {
+            let at = cnxn.long_replies[0].at;
+            for long_reply in &mut cnxn.long_replies {
+                long_reply.at -= at;
             }
             out.extend_from_slice(&cnxn.out[..at]);
             cnxn.out.drain(..at);
             cnxn.in_flight = at;
             cnxn.output_read_at = now;
-            if std::mem::take(&mut cnxn.listings[0].is_parked) {
-                self.listings.push_back(id);
+            if std::mem::take(&mut cnxn.long_replies[0].is_parked) {
+                self.long_replies.push_back(id);
             }
             return None;
         }
@@ -159,18 +159,18 @@ impl Cnxns {
         for cnxn in self.slots.iter_mut() {
             cnxn.trim_buffers();
             cnxn.recount_output(&mut self.limits.unsent_bytes);
-            let pins_tree = |it: &&Listing| it.is_parked && matches!(it.content, Content::Read(_));
-            let is_overdue = |it: &Listing| {
+            let pins_tree = |it: &&LongReply| it.is_parked && matches!(it.content, Content::Read(_));
+            let is_overdue = |it: &LongReply| {
                 now.since_ms(cnxn.output_read_at) > STREAMED_PAUSE_MS_MAX.max(cnxn.timeout_ms())
                     || now.since_ms(it.since) > STREAMED_MS_MAX
             };
-            if cnxn.listings.front().filter(pins_tree).is_some_and(is_overdue) {
+            if cnxn.long_replies.front().filter(pins_tree).is_some_and(is_overdue) {
                 cnxn.abort(CloseReason::NotReading);
                 self.ready.push(cnxn.id.slot);
             }
         }
         // Connections that are being closed do not delay this either, unless they wait for a reply.
-        let is_left = |cnxn: &&mut Cnxn| cnxn.close.is_some() && !cnxn.is_listing();
+        let is_left = |cnxn: &&mut Cnxn| cnxn.close.is_some() && !cnxn.has_long_reply();
         for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.is_stuck(now)).filter(is_left) {
             cnxn.abort = true;
             self.ready.push(cnxn.id.slot);
@@ -199,45 +199,45 @@ impl Cnxns {
     }
 
     /// Continues the first long reply of a connection.
-    pub(super) fn continue_listing(&mut self, id: CnxnId) {
+    pub(super) fn continue_long_reply(&mut self, id: CnxnId) {
         self.deliver_events_to(id.slot);
         let now = self.now;
         let Some(cnxn) = self.slots.get_mut(id) else { return };
-        let Some(listing) = cnxn.listings.front_mut() else { return };
-        if matches!(listing.content, Content::Read(_) | Content::Replay(_)) {
-            listing.is_parked = listing.at >= BYTES_PER_STEP;
-            if listing.is_parked {
+        let Some(long_reply) = cnxn.long_replies.front_mut() else { return };
+        if matches!(long_reply.content, Content::Read(_) | Content::Replay(_)) {
+            long_reply.is_parked = long_reply.at >= BYTES_PER_STEP;
+            if long_reply.is_parked {
                 return;
             }
             // The client keeps up, and its pings are not read meanwhile.
             cnxn.heard = now;
         }
-        if listing.follows_newest_version() {
+        if long_reply.follows_newest_version() {
             // Its connection has no other request. So all later output is events, which must come first.
-            listing.at = cnxn.out.len();
+            long_reply.at = cnxn.out.len();
         }
         let shard =
             ShardState { tree: &self.tree, watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
-        let Ok((mut next, is_complete)) = listing.step(shard, &mut self.work) else {
+        let Ok((mut next, is_complete)) = long_reply.step(shard, &mut self.work) else {
             return self.close(id, CloseReason::HistoryLost);
         };
         let added = next.len();
-        listing.bytes += added;
+        long_reply.bytes += added;
         if added > 0 {
-            let mut behind = cnxn.out.split_off(listing.at);
+            let mut behind = cnxn.out.split_off(long_reply.at);
             cnxn.out.append(&mut next);
             cnxn.out.append(&mut behind);
             cnxn.out_largest = cnxn.out_largest.max(added);
-            for listing in &mut cnxn.listings {
-                listing.at += added;
+            for long_reply in &mut cnxn.long_replies {
+                long_reply.at += added;
             }
             self.ready.push(id.slot);
         }
-        let complete = cnxn.listings.pop_front_if(|_| is_complete);
-        if !cnxn.listings.is_empty() {
-            self.listings.push_back(id);
+        let complete = cnxn.long_replies.pop_front_if(|_| is_complete);
+        if !cnxn.long_replies.is_empty() {
+            self.long_replies.push_back(id);
         }
-        let Some(Listing { op, header, since, bytes, content, subject, .. }) = complete else { return };
+        let Some(LongReply { op, header, since, bytes, content, subject, .. }) = complete else { return };
         if let Some(path) = subject {
             self.recorder.large_replies.record(now, cnxn.peer, op, &path, bytes);
         }

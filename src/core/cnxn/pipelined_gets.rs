@@ -38,7 +38,7 @@ impl Cnxns {
         if planted::is(Bug::BatchedReadOvertakesWrite) {
             waits = false;
         }
-        if flow.output_is_tight || cnxn.close.is_some() || waits || !cnxn.listings.is_empty() {
+        if flow.output_is_tight || cnxn.close.is_some() || waits || !cnxn.long_replies.is_empty() {
             return (0, 0);
         }
         let length_max = settings.frame_bytes_max.min(settings.large_request_bytes);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::close_reason::CloseReason;
-use super::listing::{Content, ListReply, Listing};
+use super::long_reply::{Content, ListReply, LongReply};
 use super::read_samples::ReadSample;
 use super::state::{Cnxn, Pending};
 use super::{Cnxns, Counters, Recorder, large_replies, long_work, namespaces};
@@ -94,8 +94,8 @@ impl Cnxns {
         match begin_reply(now, cnxn, reader, request, settings.watch_replay, counters) {
             Ok(None) => {}
             Ok(Some(content)) => {
-                if cnxn.listings.is_empty() {
-                    self.listings.push_back(cnxn.id);
+                if cnxn.long_replies.is_empty() {
+                    self.long_replies.push_back(cnxn.id);
                 }
                 let subject = if cnxn.dialect == Dialect::Keeper {
                     None
@@ -105,7 +105,7 @@ impl Cnxns {
                 self.work.spend(long_work::read_units(tree, op, body, 0));
                 let at = cnxn.out.len();
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
-                cnxn.listings.push_back(Listing { subject, ..Listing::new(at, op, header, since, content) });
+                cnxn.long_replies.push_back(LongReply { subject, ..LongReply::new(at, op, header, since, content) });
                 return self.check_watch_limit();
             }
             Err(HistoryLost) => {
@@ -162,7 +162,7 @@ fn begin_reply(
         }
         // Later requests of the connection must find all these watches.
         if cnxn.pending.is_empty()
-            && cnxn.listings.is_empty()
+            && cnxn.long_replies.is_empty()
             && let Some(restore) = LongRestore::new(&reader, xid, watches)
         {
             return Ok(Some(Content::Restore(Box::new(restore))));

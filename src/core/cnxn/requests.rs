@@ -114,7 +114,7 @@ impl Cnxns {
         let cnxn = &mut self.slots[id.slot];
         if cnxn.close.is_some() {
             // The last reply may be incomplete.
-            return Break(if cnxn.is_listing() { Progress::Paused } else { Progress::Closing });
+            return Break(if cnxn.has_long_reply() { Progress::Paused } else { Progress::Closing });
         }
         if turn.limits_rates && cnxn.charge.is_none() && matches!(cnxn.phase, Phase::Established(_)) {
             cnxn.charge = Charge::enqueue(bytes, &cnxn.ids, cnxn.dialect, &self.tree, &self.settings);

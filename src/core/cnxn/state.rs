@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::close_reason::CloseReason;
 use super::counters::{Counters, Summary};
-use super::listing::Listing;
+use super::long_reply::LongReply;
 use super::rate_limits::Charge;
 use super::wait::Wait;
 use crate::auth::digest_md5::Challenge;
@@ -59,7 +59,7 @@ pub(super) struct Cnxn {
     /// Output that the driver has, and that the client may not have read yet.
     pub(super) in_flight: usize,
     /// The replies that are built in steps, in order. Only the first makes progress.
-    pub(super) listings: VecDeque<Listing>,
+    pub(super) long_replies: VecDeque<LongReply>,
     /// When the client last read output, as far as known.
     pub(super) output_read_at: Instant,
     /// Whether the connection is in the queue of those that take turns to send events.
@@ -320,7 +320,7 @@ impl Cnxn {
             close: None,
             abort: false,
             in_flight: 0,
-            listings: VecDeque::new(),
+            long_replies: VecDeque::new(),
             output_read_at: now,
             awaits_turn: false,
             deferred_events: 0,
@@ -384,17 +384,17 @@ impl Cnxn {
     /// missing reply is dropped too, because replies keep their order.
     pub(super) fn close(&mut self, reason: CloseReason) {
         self.close.get_or_insert(reason);
-        if let Some(first) = self.listings.front() {
+        if let Some(first) = self.long_replies.front() {
             self.out.truncate(first.at);
             self.out_largest = self.out_largest.min(self.out.len());
-            self.listings.clear();
+            self.long_replies.clear();
         }
     }
 
     /// Closes the connection because of a request, such as `closeSession`. Earlier requests still get their replies,
     /// unless [`Cnxn::close`] follows.
     pub(super) fn close_in_order(&mut self, reason: CloseReason) {
-        if self.listings.iter().any(Listing::follows_newest_version) {
+        if self.long_replies.iter().any(LongReply::follows_newest_version) {
             self.close(reason);
         } else {
             self.close.get_or_insert(reason);
@@ -408,13 +408,13 @@ impl Cnxn {
     }
 
     /// Whether a reply is being built in steps that must still be sent. Nothing after it is sent.
-    pub(super) fn is_listing(&self) -> bool {
-        !self.listings.is_empty()
+    pub(super) fn has_long_reply(&self) -> bool {
+        !self.long_replies.is_empty()
     }
 
     /// Whether its output waits for the client to read.
     pub(super) fn is_blocked(&self) -> bool {
-        self.in_flight > 0 || self.listings.front().is_some_and(|listing| listing.is_parked)
+        self.in_flight > 0 || self.long_replies.front().is_some_and(|long_reply| long_reply.is_parked)
     }
 
     /// Number of bytes that the client has not read.

@@ -693,7 +693,7 @@ fn many_children_are_listed_in_steps_before_later_messages() {
     assert_eq!(world.replies(other), [(1_000_000, 0), (1_000_001, 0)]);
     sent.clear();
     assert_eq!(world.cnxns.take_output(lister, &mut sent), None);
-    assert!(sent.is_empty() && world.cnxns.slots.get(lister).unwrap().is_listing());
+    assert!(sent.is_empty() && world.cnxns.slots.get(lister).unwrap().has_long_reply());
     let mut steps = 0;
     while world.cnxns.has_deferred_work() {
         world.cnxns.run_deferred();

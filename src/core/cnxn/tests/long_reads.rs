@@ -78,7 +78,7 @@ fn a_streamed_reply_shows_one_version_and_comes_before_the_events_of_its_watches
     multi_read(&mut world, reader, 2, &[(ListDetailed, "/big")], false);
     multi_read(&mut world, reader, 3, &parts, true);
     world.settle();
-    assert_eq!(world.cnxns.slots.get(reader).unwrap().listings.len(), 2);
+    assert_eq!(world.cnxns.slots.get(reader).unwrap().long_replies.len(), 2);
     set(&mut world, writer, "/big/c", 0, 1);
     let frames = world.frames(reader, 4);
     let xids: Vec<i32> = frames.iter().map(|it| ReplyHeader::decode(&mut JuteReader::new(it)).unwrap().xid).collect();

@@ -22,7 +22,7 @@ use crate::types::Instant;
 use crate::work::WorkBudget;
 
 /// A reply under construction.
-pub(super) struct Listing {
+pub(super) struct LongReply {
     /// The place of its next bytes in the output of the connection. Earlier output may already be sent.
     pub(super) at: usize,
     /// The opcode of the request.
@@ -66,9 +66,9 @@ pub(super) struct ListReply {
     failed: Option<ErrorCode>,
 }
 
-impl Listing {
-    pub(super) fn new(at: usize, op: OpCode, header: ReplyHeader, since: Instant, content: Content) -> Listing {
-        Listing { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
+impl LongReply {
+    pub(super) fn new(at: usize, op: OpCode, header: ReplyHeader, since: Instant, content: Content) -> LongReply {
+        LongReply { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
     }
 
     /// Whether the reply will show later versions of the tree than that of its request.
