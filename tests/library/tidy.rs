@@ -482,7 +482,7 @@ fn hidden_steps(text: &str) -> Vec<(usize, &'static str)> {
         if !is_type && assigns_tuple(&elements, rest) {
             found.push((line(at), "assign one value per statement"));
         }
-        if elements.iter().any(|element| element.contains(".await") && !has_word(element, "async")) {
+        if elements.iter().any(|element| has_word(element, "await") && !has_word(element, "async")) {
             found.push((line(at), "await before the tuple"));
         }
     }
@@ -522,6 +522,7 @@ fn each_form_of_a_hidden_step_is_found() {
         "if let (Some(a), Some(b)) = (a(), b()) {}",
         "let (Some(a), Some(b)) = (a(), b()) else { return };",
         "f(a, b().await);",
+        "(a, b.awaits_turn)",
         "(a, spawn(async { b().await }))",
         "paths.iter().try_for_each(remove)?;",
         "f(\"(a, b) = (1, 2);\"); // ids.for_each(start)\n",
