@@ -57,22 +57,30 @@ pub enum Engine {
 }
 
 /// Requests that wait for room in the log, with their arrival time, and the connections that they came from: later
-/// requests of these connections wait too.
+/// requests of these connections wait too. A reconnect makes the writes of its session's earlier connections fail, but
+/// not their close. So it waits behind that.
 #[derive(Default)]
 struct BlockedRequests {
     requests: VecDeque<(Instant, OrderingRequest)>,
     cnxns: BTreeSet<CnxnId>,
+    closing: BTreeSet<SessionId>,
 }
 
 impl BlockedRequests {
     fn push(&mut self, since: Instant, request: OrderingRequest) {
         self.cnxns.extend(cnxn_of(&request));
+        self.closing.extend(closes::closed_by(&request));
         self.requests.push_back((since, request));
     }
 
-    /// Whether an earlier request of the same connection waits.
+    /// Whether an earlier request of the same connection waits, or the close of its session.
+    #[inline]
     fn is_behind(&self, request: &OrderingRequest) -> bool {
+        if self.requests.is_empty() {
+            return false;
+        }
         cnxn_of(request).is_some_and(|cnxn| self.cnxns.contains(&cnxn))
+            || request.session().is_some_and(|session| self.closing.contains(&session))
     }
 }
 
@@ -452,7 +460,7 @@ impl OrderingState {
         if planted::is(Bug::HeldOvertaken) {
             is_behind = false;
         }
-        if cnxn_of(&request).is_some() && (lacks_room || is_behind) {
+        if is_behind || lacks_room && cnxn_of(&request).is_some() {
             self.wants_larger_segment |= self.oversized_bytes(&request).is_some();
             self.blocked.push(now, request);
             return;
@@ -481,7 +489,9 @@ impl OrderingState {
             return self.oversized_bytes(request).is_some();
         }
         let is_short = |part| self.is_short_of_room(part, 0, 0);
-        let OrderingRequest::Writes(writes) = request else { return is_short(RESERVED_FOR_DELETES) };
+        let OrderingRequest::Writes(writes) = request else {
+            return matches!(request, OrderingRequest::OpenSession { .. }) && is_short(RESERVED_FOR_DELETES);
+        };
         match writes.first().op {
             // They only read.
             WriteOp::GetEphemerals { .. } | WriteOp::KeeperFeatures(_) => false,
@@ -547,6 +557,7 @@ impl OrderingState {
                 }
             }
         }
+        self.closes.drop_moved(&output.replies);
         self.closes.settle(now, |session| match &self.engine {
             Engine::Standalone(pipeline) => pipeline.sessions().contains(session),
             Engine::Ensemble(peer) => peer.has_committed_session(session),

@@ -76,6 +76,15 @@ impl OrderingRequest {
         }
     }
 
+    /// The session of writes, or of a client's reconnect. Every queue must keep these in order.
+    pub fn session(&self) -> Option<SessionId> {
+        match self {
+            OrderingRequest::Writes(Writes { writer: Writer { session, .. }, .. })
+            | OrderingRequest::Attach { session, .. } => Some(*session),
+            _ => None,
+        }
+    }
+
     /// The number of requests that this stands for.
     pub fn requests(&self) -> usize {
         if let OrderingRequest::Writes(writes) = self { writes.count() } else { 1 }

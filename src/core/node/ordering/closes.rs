@@ -2,16 +2,16 @@
 //!
 //! When a fleet of clients stops, each close may delete hundreds of ephemerals. In the order of their arrival, the next
 //! write of any other client would wait for all of them. So a close waits here while earlier ones are not committed,
-//! and the requests of other connections pass it. The server of the client does this, because a leader must keep the
+//! and the requests of other sessions pass it. The server of the client does this, because a leader must keep the
 //! order of all requests of an Apache learner.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::proto::op::OpCode;
-use crate::request::messages::OrderingRequest;
+use crate::request::messages::{OrderingReply, OrderingRequest};
 use crate::request::pipeline::UncommittedEnds;
 use crate::tree::DataTree;
-use crate::types::{CnxnId, Instant, SessionId};
+use crate::types::{Instant, SessionId};
 
 /// The work of uncommitted closes is limited to this many turns: about 8,000 ephemerals. Expiries get more, because
 /// they are proposed between other requests, whereas the next write waits for all closes that were passed on.
@@ -23,10 +23,11 @@ const COMMIT_TIMEOUT_MS: u64 = 1000;
 pub(super) struct Closes {
     /// The closes that were passed on, each with the time of that.
     uncommitted: UncommittedEnds<(SessionId, Instant)>,
-    /// The closes that wait, and later writes of their connections. Each connection has a limit for its requests.
+    /// The closes that wait, and later writes and reconnects of their sessions. Each connection has a limit for its
+    /// requests.
     waiting: VecDeque<OrderingRequest>,
-    /// How many of those each connection has.
-    cnxns: BTreeMap<CnxnId, usize>,
+    /// How many of those each session has.
+    sessions: BTreeMap<SessionId, usize>,
 }
 
 impl Closes {
@@ -36,13 +37,30 @@ impl Closes {
         if self.waiting.is_empty() && self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX) {
             return true;
         }
-        let OrderingRequest::Writes(writes) = request else { return true };
-        closed_by(request).is_none() && !self.cnxns.contains_key(&writes.writer.cnxn)
+        let Some(session) = request.session() else { return true };
+        closed_by(request).is_none() && !self.sessions.contains_key(&session)
     }
 
     pub(super) fn defer(&mut self, request: OrderingRequest) {
-        *self.cnxns.entry(request.cnxn().expect("only writes wait")).or_default() += 1;
+        *self.sessions.entry(request.session().expect("only requests of sessions wait")).or_default() += 1;
         self.waiting.push_back(request);
+    }
+
+    /// Drops the waiting requests of sessions that have moved to another server. Their connections are closed without
+    /// a reply, and a later close would overtake the requests that the client has sent there.
+    #[inline]
+    pub(super) fn drop_moved(&mut self, replies: &[OrderingReply]) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        for reply in replies {
+            let (OrderingReply::Moved(cnxn) | OrderingReply::Close(cnxn)) = reply else { continue };
+            let first = self.waiting.iter().find(|request| request.cnxn() == Some(*cnxn));
+            if let Some(session) = first.and_then(OrderingRequest::session) {
+                self.sessions.remove(&session);
+                self.waiting.retain(|request| request.session() != Some(session));
+            }
+        }
     }
 
     /// A close is passed on. `data_tree` has its session.
@@ -65,12 +83,15 @@ impl Closes {
 
     /// The oldest waiting request, if it may be passed on now.
     pub(super) fn next_admitted(&mut self) -> Option<OrderingRequest> {
-        let request = self.waiting.pop_front_if(|_| self.uncommitted.has_room(UNCOMMITTED_TURNS_MAX))?;
-        let cnxn = request.cnxn().expect("only writes wait");
-        let waiting = self.cnxns.get_mut(&cnxn).expect("it was counted");
+        if !self.has_admitted() {
+            return None;
+        }
+        let request = self.waiting.pop_front()?;
+        let session = request.session().expect("only requests of sessions wait");
+        let waiting = self.sessions.get_mut(&session).expect("it was counted");
         *waiting -= 1;
         if *waiting == 0 {
-            self.cnxns.remove(&cnxn);
+            self.sessions.remove(&session);
         }
         Some(request)
     }

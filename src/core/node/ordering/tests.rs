@@ -59,6 +59,11 @@ fn delete(path: &str) -> Write {
     (OpCode::Delete, body)
 }
 
+fn reconnect(cnxn: CnxnId, session: SessionId) -> OrderingRequest {
+    let password = crate::session::password(session).to_vec();
+    OrderingRequest::Attach { cnxn, session, timeout_ms: 10_000, password }
+}
+
 fn close() -> Write {
     (OpCode::CloseSession, Vec::new())
 }
@@ -163,6 +168,19 @@ fn a_session_can_end_on_a_full_disk_and_replies_keep_their_order() {
     replied.extend(batch.results.iter().filter_map(|commit| commit.to.map(|(_, xid)| xid)));
     assert_eq!(replied, [1, 2, 3]);
     assert!(ordering.safe_state().unwrap().0.sessions().is_empty());
+}
+
+#[test]
+fn on_a_full_disk_a_reconnect_passes_writes_but_not_a_close() {
+    for (ops, waiting) in [(vec![create("/a", 0)], 1), (vec![create("/a", 0), close()], 3)] {
+        let (mut ordering, session) = on_a_full_disk();
+        let mut requests: Vec<_> = ops.into_iter().zip(1..).map(|(op, xid)| write(session, xid, op)).collect();
+        requests.push(reconnect(CnxnId { shard: 0, slot: 9, generation: 0 }, session));
+        ordering.order(Instant(0), WallMs(0), requests.drain(..));
+        assert_eq!(ordering.blocked.requests.len(), waiting);
+        ordering.tick(Instant(LOG_SPACE_TIMEOUT_MS + 1), WallMs(0));
+        assert_eq!(ordering.blocked.requests.len(), 0);
+    }
 }
 
 /// Otherwise it would wait for a segment, and nothing else could be logged.

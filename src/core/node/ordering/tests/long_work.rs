@@ -131,6 +131,32 @@ fn other_writes_pass_many_closes_but_not_those_of_their_own_connection() {
     assert!(!has(&server.ordering, "/too-late"));
 }
 
+/// A fleet whose last close waits, and the session of that.
+fn with_a_waiting_close() -> (Server, SessionId) {
+    let (mut server, fleet) = Server::with_a_fleet();
+    for (slot, session) in (1..).zip(&fleet) {
+        server.submit(writes(cnxn(slot), *session, 2, vec![close()]));
+    }
+    (server, *fleet.last().unwrap())
+}
+
+#[test]
+fn a_reconnect_does_not_pass_the_close_of_its_session() {
+    let (mut server, session) = with_a_waiting_close();
+    server.submit(reconnect(cnxn(SESSIONS + 1), session));
+    server.submit(writes(cnxn(SESSIONS + 1), session, 3, vec![create("/too-late", 0)]));
+    server.settle();
+    assert!(!has(&server.ordering, "/too-late"));
+}
+
+#[test]
+fn a_waiting_close_is_dropped_if_its_session_moves_to_another_server() {
+    let (mut server, session) = with_a_waiting_close();
+    server.ordering.closes.drop_moved(&[OrderingReply::Moved(cnxn(SESSIONS))]);
+    server.settle();
+    assert_eq!(server.head().sessions_with_ephemerals().collect::<Vec<_>>(), [session]);
+}
+
 #[test]
 fn a_burst_of_writes_is_ordered_in_turns_and_touches_pass_it() {
     let mut server = Server::new();
