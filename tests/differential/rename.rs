@@ -4,7 +4,7 @@
 //! a time belongs to a zxid. The names keep everything that clients may rely on: whether zxids are equal, and their
 //! order, which session owns a node, and that ctime belongs to czxid.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -39,11 +39,12 @@ pub enum Zxids {
 
 pub fn lines(trace: &Trace, root: &str, zxids: Zxids) -> Vec<Line> {
     let own: Vec<i64> = trace.writes.keys().copied().collect();
-    let mut names = Names { own, zxids, root, sessions: BTreeMap::new(), times: BTreeMap::new() };
+    let mut names =
+        Names { own, zxids, root, restoring: BTreeSet::new(), sessions: BTreeMap::new(), times: BTreeMap::new() };
     let mut lines: Vec<(Line, Rank)> = Vec::new();
     for entry in &trace.entries {
         let rank = rank(entry, trace);
-        let text = names.describe(&entry.what);
+        let text = names.describe(entry.cnxn, &entry.what);
         lines.push((Line { step: entry.step, cnxn: entry.cnxn, text }, rank));
     }
     in_order(lines)
@@ -83,16 +84,21 @@ struct Names<'a> {
     own: Vec<i64>,
     zxids: Zxids,
     root: &'a str,
+    /// The connections that have got only replies to logins and `setWatches` since their handshake.
+    restoring: BTreeSet<usize>,
     sessions: BTreeMap<i64, usize>,
     /// The time of each write by its zxid, as the server first reported it.
     times: BTreeMap<i64, i64>,
 }
 
 impl Names<'_> {
-    fn describe(&mut self, what: &What) -> String {
+    fn describe(&mut self, cnxn: usize, what: &What) -> String {
         match what {
-            What::Connected(reply) => self.connected(reply),
-            What::Reply { code, xid, zxid, err, body } => self.reply(*code, *xid, *zxid, *err, body),
+            What::Connected(reply) => {
+                self.restoring.insert(cnxn);
+                self.connected(reply)
+            }
+            What::Reply { code, xid, zxid, err, body } => self.reply(cnxn, *code, *xid, *zxid, *err, body),
             What::Event { zxid, err, body } => self.event(*zxid, *err, body),
             What::Short(frame) => format!("a frame of {} bytes: {}", frame.len(), quote(frame)),
             What::Text(text) => format!("text {}", self.shown(text)),
@@ -119,10 +125,16 @@ impl Names<'_> {
         )
     }
 
-    fn reply(&mut self, code: Option<i32>, xid: i32, zxid: i64, err: i32, body: &[u8]) -> String {
+    fn reply(&mut self, cnxn: usize, code: Option<i32>, xid: i32, zxid: i64, err: i32, body: &[u8]) -> String {
         let operation = code.and_then(records::by_code);
         let name = operation.map_or_else(|| format!("{code:?}"), |operation| operation.name.to_owned());
+        let sets_watches = name.starts_with("setWatches");
+        if !sets_watches && name != "auth" && name != "sasl" {
+            self.restoring.remove(&cnxn);
+        }
         let zxid = match operation {
+            // After a reconnect, ringkeeper repeats the zxid of the handshake: see docs/compat.md.
+            _ if sets_watches && self.restoring.contains(&cnxn) => "any".to_owned(),
             // For an invalid request, Apache returns the zxid of the last write instead of the one that the request
             // used.
             _ if err == MARSHALLING_ERROR && zxid > 0 => "some".to_owned(),

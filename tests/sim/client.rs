@@ -30,6 +30,8 @@ pub use login::users;
 const XID_EVENT: i32 = -1;
 const XID_PING: i32 = -2;
 const XID_SET_WATCHES: i32 = -8;
+/// Not ZooKeeper's. It keeps this request apart from those that the client records.
+const XID_ADD_WATCH: i32 = -9;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Op {
@@ -159,7 +161,7 @@ pub struct Client {
     login: Option<(i32, login::Expected)>,
     /// Watches, each with the zxid of the state at which it was set.
     watches: BTreeMap<(Kind, String), Zxid>,
-    /// Set while watches are being restored on a new connection: the last zxid that the client has seen.
+    /// Set from the restore of watches until the next reply with a new zxid: the last one that the client has seen.
     rearming: Option<Zxid>,
     input: BytesMut,
     heard_us: u64,
@@ -593,8 +595,15 @@ impl World {
         if header.xid == XID_EVENT && self.clients[index].watcher.is_some() {
             return self.watcher_gets_event(index, zxid, &mut r);
         }
+        if header.xid == XID_SET_WATCHES {
+            self.client_restored_watches(index, zxid);
+            return Ok(());
+        }
         self.watcher_gets_reply(index, header);
         if zxid > Zxid::ZERO {
+            if header.xid != XID_EVENT {
+                self.client_watches_again(index, zxid);
+            }
             let client = &mut self.clients[index];
             self.checker.tells(client.conn, zxid);
             let last = client.last_zxid;
@@ -614,7 +623,7 @@ impl World {
         match header.xid {
             XID_EVENT => return self.client_sees_event(index, zxid, &mut r),
             XID_PING => return self.client_gets_ping_reply(index),
-            XID_SET_WATCHES => self.client_watches_again(index, zxid),
+            XID_ADD_WATCH => {}
             xid => {
                 // Tokens are answered at once, before earlier requests.
                 if let Some((_, expected)) = self.clients[index].login.take_if(|(token, _)| *token == xid) {
@@ -833,6 +842,16 @@ impl World {
             watches.entry((kind, path.clone())).or_insert(zxid);
         }
         Ok(())
+    }
+
+    /// A further `setWatches` might follow, so the reply must show nothing new.
+    fn client_restored_watches(&mut self, index: usize, zxid: Zxid) {
+        self.watcher_is_restored(index);
+        let last = self.clients[index].last_zxid;
+        if zxid > last {
+            let what = format!("client {} is shown {zxid} after {last}, while it restores its watches", index + 1);
+            self.checker.violated("WatchOrder", what);
+        }
     }
 
     /// The client must not see a change before its event.

@@ -40,9 +40,10 @@ pub struct Budgets {
     pub(super) large_requests: Arc<Budget>,
     pub(super) watches: Arc<Budget>,
     pub(super) unsent_output: Arc<Budget>,
-    /// Input that was read in search of pings.
+    /// Input that was read in search of pings, behind a rate limit or the throttle.
     pub(super) read_ahead: Arc<Budget>,
     pub(super) cached_lists: Arc<Budget>,
+    pub(super) deferred_work: Arc<Budget>,
 }
 
 impl Budgets {
@@ -56,6 +57,7 @@ impl Budgets {
             unsent_output: Budget::new(shards),
             read_ahead: Budget::new(shards),
             cached_lists: Budget::new(shards),
+            deferred_work: Budget::new(shards),
         }
     }
 }
@@ -162,6 +164,11 @@ impl Share {
 
     pub(super) fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// The limit divided by the number of shards.
+    pub(super) fn fair_part(&self) -> usize {
+        self.limit / self.budget.shards
     }
 
     pub(super) fn chunk(&self) -> usize {

@@ -52,7 +52,7 @@ impl Cnxns {
     /// session, provided that it catches up before it handles input.
     pub fn needs_all_commits(&self) -> bool {
         // A long reply may be about to restore watches.
-        let may_watch = !self.watches.is_empty() || !self.long_replies.is_empty();
+        let may_watch = !self.watches.is_empty() || !self.flow.jobs.is_empty();
         may_watch || !self.flow.for_tree.is_empty() || self.recorder.audit.is_some()
     }
 

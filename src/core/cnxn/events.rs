@@ -17,6 +17,7 @@ use crate::proto::frame;
 use crate::request::recent_changes::Replay;
 use crate::tree::watch::{Recipients, SiblingFilter, Slot};
 use crate::tree::{Change, acl};
+use crate::types::CnxnId;
 use crate::work::{self, cost};
 
 /// If an event has more watchers than this, they take turns to send it.
@@ -28,10 +29,14 @@ pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
 const DELIVERIES_PER_UNIT: usize = 2;
 /// So many bytes of output are one more unit, when they are sent or their buffer grows.
 const OUTPUT_BYTES_PER_UNIT: usize = 256;
+/// Each such part of a very long event counts as one more delivery.
+const LONG_EVENT_BYTES: usize = 1 << 10;
 /// To skip so many watchers that have got an event out of turn costs as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;
 /// With more queued events than this fraction of a turn's units, the server commits no further writes (backpressure).
 const BACKLOG_FRACTION: usize = 4;
+/// The same for their memory, which only very long paths reach.
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
 /// The events that not all of their watchers have got yet, oldest first. Events have consecutive numbers.
 #[derive(Default)]
@@ -42,6 +47,12 @@ pub(super) struct EventQueue {
     /// The watchers below this slot have got the oldest, and they are so many.
     next_slot: Slot,
     reached: u64,
+    /// The memory of `events`.
+    queued_bytes: usize,
+    /// Connections with events that wait for their turn to send, in order.
+    deferred_sends: VecDeque<CnxnId>,
+    /// The sum of their `deferred_event_bytes`.
+    unsent_bytes: usize,
 }
 
 struct Event {
@@ -56,6 +67,24 @@ impl EventQueue {
     #[inline(always)]
     pub(super) fn is_empty(&self) -> bool {
         self.events.is_empty()
+    }
+
+    /// Whether events wait to be delivered or sent.
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        !self.events.is_empty() || !self.deferred_sends.is_empty()
+    }
+
+    /// The memory of the events that wait to be delivered or sent.
+    #[inline]
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.queued_bytes + self.unsent_bytes
+    }
+
+    /// The events of this connection no longer wait for its turn.
+    pub(super) fn forget_unsent(&mut self, cnxn: &mut Cnxn) {
+        cnxn.deferred_events = 0;
+        self.unsent_bytes -= std::mem::take(&mut cnxn.deferred_event_bytes);
     }
 
     /// The number of the next event.
@@ -76,6 +105,10 @@ impl EventQueue {
 }
 
 impl Event {
+    fn memory_bytes(&self) -> usize {
+        size_of::<Event>() + self.frame.capacity()
+    }
+
     /// Returns whether the connection gets it.
     #[inline]
     fn append_to(&self, cnxn: &mut Cnxn, settings: &Settings, counters: &mut Counters) -> bool {
@@ -119,7 +152,7 @@ impl Cnxns {
     /// Whether events are delivered so much slower than they arise that writers must wait.
     #[inline]
     pub fn has_event_backlog(&self) -> bool {
-        self.events.events.len() > work::turn_units() / BACKLOG_FRACTION
+        self.events.events.len() > work::turn_units() / BACKLOG_FRACTION || self.events.queued_bytes > BACKLOG_BYTES_MAX
     }
 
     pub(super) fn fire(&mut self, change: Change<'_>) {
@@ -168,12 +201,12 @@ impl Cnxns {
     /// Lets the next few connections send their events.
     pub(super) fn send_deferred(&mut self) {
         while !self.work.is_spent() {
-            let Some(id) = self.deferred_sends.pop_front() else { return };
+            let Some(id) = self.events.deferred_sends.pop_front() else { return };
             self.work.spend(cost::SEND);
             let Some(cnxn) = self.slots.get_mut(id) else { continue };
             self.work.spend(cnxn.queued() / OUTPUT_BYTES_PER_UNIT);
             cnxn.awaits_turn = false;
-            cnxn.deferred_events = 0;
+            self.events.forget_unsent(cnxn);
             if cnxn.queued() > 0 {
                 self.ready.push(id.slot);
             }
@@ -182,6 +215,7 @@ impl Cnxns {
 
     fn dispatch(&mut self, event: Event) {
         let Some(watchers) = event.recipients.few() else {
+            self.events.queued_bytes += event.memory_bytes();
             self.events.events.push_back(event);
             return self.deliver_queued();
         };
@@ -190,7 +224,7 @@ impl Cnxns {
             if let Some(cnxn) = self.slots.at_mut(*slot)
                 && event.append_to(cnxn, &self.settings, &mut self.counters)
             {
-                cnxn.deferred_events = 0;
+                self.events.forget_unsent(cnxn);
                 self.ready.push(*slot);
             }
         }
@@ -221,7 +255,7 @@ impl Cnxns {
 
     /// Delivers the oldest events, until that has cost as much as `max` deliveries. Returns the cost.
     fn deliver_oldest(&mut self, max: usize) -> usize {
-        let Cnxns { events: queue, slots, settings, counters, ready, deferred_sends, .. } = self;
+        let Cnxns { events: queue, slots, settings, counters, ready, .. } = self;
         let mut left = max;
         while left > 0
             && let Some(event) = queue.events.front()
@@ -245,7 +279,7 @@ impl Cnxns {
                     continue;
                 };
                 cnxn.next_event = queue.first + 1;
-                deliveries += 1;
+                deliveries += 1 + event.frame.len() / LONG_EVENT_BYTES;
                 // The buffers of watchers with the same events all grow at the same event.
                 if cnxn.out.capacity() - cnxn.out.len() < event.frame.len() {
                     deliveries += DELIVERIES_PER_UNIT * cnxn.out.len() / OUTPUT_BYTES_PER_UNIT;
@@ -255,12 +289,15 @@ impl Cnxns {
                 }
                 if sends_at_once || cnxn.abort || is_newest && cnxn.deferred_events == EVENTS_DEFERRED_MAX {
                     cnxn.deferred_events = 0;
+                    queue.unsent_bytes -= std::mem::take(&mut cnxn.deferred_event_bytes);
                     ready.push(*slot);
                     continue;
                 }
                 cnxn.deferred_events += u8::from(is_newest);
+                cnxn.deferred_event_bytes += event.frame.len();
+                queue.unsent_bytes += event.frame.len();
                 if !std::mem::replace(&mut cnxn.awaits_turn, true) {
-                    deferred_sends.push_back(cnxn.id);
+                    queue.deferred_sends.push_back(cnxn.id);
                 }
             }
             left = left.saturating_sub(deliveries + skips.div_ceil(SKIPS_PER_DELIVERY));
@@ -268,6 +305,7 @@ impl Cnxns {
                 continue;
             }
             event.count(std::mem::take(&mut queue.reached), counters);
+            queue.queued_bytes -= event.memory_bytes();
             queue.events.pop_front();
             queue.first += 1;
             queue.next_slot = 0;

@@ -8,11 +8,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::deferred_memory::SHORT_REQUEST_BYTES;
+use super::jobs::JobQueue;
 use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::QueuedTotals;
 use super::request_limit::RequestLimit;
 use super::slots::Slots;
-use super::state::{Cnxn, Exchange, Phase};
+use super::state::{Cnxn, Exchange, Grant, Phase};
 use super::wait::Wait;
 use super::{Cnxns, Counters, look_ahead};
 use crate::proto::frame;
@@ -34,7 +36,13 @@ pub(super) struct FlowControl {
     batch_is_full: bool,
     /// Whether there is too much unsent output.
     pub(super) output_is_tight: bool,
-    /// The input that all connections had read ahead at the last tick, and what they have read since.
+    /// Whether there is so much that large reads wait.
+    pub(super) output_is_full: bool,
+    /// Whether connections get their replies before they add to the [deferred work](super::deferred_memory).
+    pub(super) holds_pipelines: bool,
+    /// Whether long requests wait for memory.
+    pub(super) holds_long_requests: bool,
+    /// The input that connections had read ahead behind rate limits at the last tick, and what they have read since.
     pub(super) ahead_bytes: usize,
     /// The connections that wait for a rate limit. A closed one counts until the next tick.
     pub(super) slowed: usize,
@@ -42,6 +50,8 @@ pub(super) struct FlowControl {
     /// Also for a leader, which brings a tree.
     pub(super) for_tree: WaitQueue,
     pub(super) for_turn: WaitQueue,
+    pub(super) for_memory: WaitQueue,
+    pub(super) jobs: JobQueue,
     /// When a tick last checked the throttle.
     pub(super) throttle_checked: Instant,
 }
@@ -62,6 +72,9 @@ impl Cnxns {
         let is_behind = || cnxn.min_zxid > self.tree.zxid();
         let is_at = |limit: &RequestLimit| limit.room(flow.queued.outstanding()) == 0;
         let lacks_room = || is_at(&limits.outstanding) && next_op() != Some(Some(OpCode::Ping));
+        let has_too_many = || flow.has_too_many(cnxn) || flow.holds_pipelines && self.adds_much_memory(cnxn, bytes);
+        let large_read_wait = || self.large_read(cnxn, bytes)?.wait_after(cnxn.grant);
+        let lacks_memory = || cnxn.grant == Grant::None && self.incomplete_long_request(cnxn, bytes).is_some();
         Some(match cnxn.phase {
             Phase::New if admission.is_held() && frame::is_whole(bytes) && self.accepts_clients() => Wait::Leader,
             // Handshakes and four-letter words show the last zxid.
@@ -74,15 +87,26 @@ impl Cnxns {
             _ if matches!(cnxn.sasl.as_deref(), Some(Exchange::Verifying { .. })) => Wait::Login,
             Phase::Fencing(_) if uses_tree() => Wait::Fence,
             _ if cnxn.exceeds_rate(now) => Wait::RateLimit,
-            _ if !cnxn.pending.is_empty() && (flow.has_too_many(cnxn) || lacks_room()) => Wait::Outstanding,
+            _ if !cnxn.pending.is_empty() && (has_too_many() || lacks_room()) => Wait::Outstanding,
             _ if flow.batch_is_full && cnxn.pending.len() >= SHARE_REQUESTS => Wait::Batch,
             _ if admission.holds_reads(now) && is_read() && uses_tree() => Wait::Leader,
             _ if is_behind() && is_read() => Wait::Tree,
-            _ if self.is_contended() && !cnxn.has_turn && self.large_read_units(cnxn, bytes).is_some() => Wait::Turn,
+            _ if self.is_contended() && large_read_wait().is_some() => return large_read_wait(),
+            _ if flow.holds_long_requests && lacks_memory() => Wait::Memory,
             _ if limits.throttle.as_ref().is_some_and(is_at) && uses_tree() => Wait::Throttle,
             _ if !cnxn.pending.is_empty() => Wait::Commit,
             _ => return None,
         })
+    }
+
+    /// Whether the next request would add more than a few short ones to the unanswered requests of a connection.
+    #[inline(never)]
+    fn adds_much_memory(&self, cnxn: &Cnxn, bytes: &[u8]) -> bool {
+        let is_long = look_ahead::first(bytes).is_some_and(|(_, length)| length > SHORT_REQUEST_BYTES);
+        cnxn.pending.len() >= SHARE_REQUESTS
+            || is_long
+            || self.incomplete_long_request(cnxn, bytes).is_some()
+            || self.large_read(cnxn, bytes).is_some()
     }
 
     /// [`Cnxns::wait_of`] has found `wait`, which may be a limit on requests. Borrows room from the server's budget, or
@@ -159,7 +183,9 @@ impl FlowControl {
             }
             Wait::Batch => self.for_batch.0.push_back((cnxn.id.slot, wait)),
             Wait::Leader | Wait::Tree => self.for_tree.0.push_back((cnxn.id.slot, wait)),
+            Wait::Job => self.jobs.enqueue(cnxn),
             Wait::Turn => self.for_turn.0.push_back((cnxn.id.slot, wait)),
+            Wait::Memory => self.for_memory.0.push_back((cnxn.id.slot, wait)),
             Wait::Throttle => {
                 counters.throttle_waits += 1;
                 cnxn.throttled_since.get_or_insert(now);
@@ -172,16 +198,23 @@ impl FlowControl {
         self.ahead_bytes = 0;
         self.slowed = 0;
         for (cnxn, wait) in slots.iter().filter_map(|cnxn| Some((cnxn, cnxn.wait?))) {
-            self.ahead_bytes += cnxn.looked_ahead;
+            if cnxn.is_rate_limited() {
+                self.ahead_bytes += cnxn.looked_ahead;
+            }
             self.slowed += usize::from(wait == Wait::RateLimit);
             let is_due = match wait {
                 Wait::RateLimit => !cnxn.exceeds_rate(now),
-                Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Turn | Wait::Throttle => {
-                    cnxn.must_look_ahead(now)
-                }
+                Wait::LongReply
+                | Wait::Outstanding
+                | Wait::Batch
+                | Wait::Leader
+                | Wait::Tree
+                | Wait::Job
+                | Wait::Turn
+                | Wait::Throttle => cnxn.must_look_ahead(now),
                 Wait::Command
                 | Wait::Handshake
-                | Wait::LongReply
+                | Wait::Memory
                 | Wait::Output
                 | Wait::Login
                 | Wait::Fence

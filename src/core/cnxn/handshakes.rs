@@ -12,6 +12,7 @@
 
 use super::Cnxns;
 use super::close_reason::CloseReason;
+use super::restoring::Restoring;
 use super::state::{Cnxn, Handshake, Lease, Pending, Phase};
 use crate::planted::{self, Bug};
 use crate::proto::client::{ConnectRequest, ConnectResponse};
@@ -54,6 +55,9 @@ impl Cnxns {
         cnxn.phase = Phase::Handshake(Handshake { resumes, is_valid: false, read_only });
         cnxn.timeout_ms = timeout_ms;
         cnxn.lease = Lease::starting(now);
+        if resumes.is_some() {
+            cnxn.restoring = Some(Restoring::new(request.last_zxid_seen));
+        }
         self.counters.connects += 1;
         self.counters.renewals += u64::from(session != SessionId::NONE);
         self.ordering_requests.push(match session {

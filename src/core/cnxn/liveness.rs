@@ -69,7 +69,9 @@ fn is_excused(now: Instant, cnxn: &Cnxn, wait: Wait) -> bool {
         | Wait::Batch
         | Wait::Leader
         | Wait::Tree
+        | Wait::Job
         | Wait::Turn
+        | Wait::Memory
         | Wait::Throttle => true,
         // The request itself covers a short wait.
         Wait::Handshake | Wait::Commit => cnxn.is_stalled(now),
@@ -98,9 +100,10 @@ fn timeout(cnxn: &Cnxn, sessionless_ms: u64) -> (Instant, u64, CloseReason) {
         Some(Handshake) => (cnxn.heard, cnxn.timeout_ms(), CloseReason::NoAnswer),
         // After the latest ping of any client, but while a live one still has time to reconnect.
         Some(RateLimit | Throttle) => (cnxn.heard, cnxn.timeout_ms() * 3 / 4, CloseReason::RateLimited),
-        None | Some(LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Turn | Commit) => {
-            (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent)
-        }
+        None
+        | Some(
+            LongReply | Output | Login | Fence | Outstanding | Batch | Leader | Tree | Job | Turn | Memory | Commit,
+        ) => (cnxn.alive(), cnxn.timeout_ms(), CloseReason::Silent),
     };
     if planted::is(Bug::ThrottleKeepsDeadClient) && cnxn.wait == Some(Throttle) {
         return (cnxn.heard, u64::MAX, CloseReason::Silent);

@@ -3,8 +3,8 @@
 //! Later messages on the connection wait behind the reply, and the connection's next requests wait until it is
 //! complete.
 //!
-//! Such a job belongs to one open connection, and to one generation of the tree. The server closes all connections
-//! before it replaces the tree, and `Cnxn::close` ends their jobs. So no kind of job has to check either.
+//! Such a [job](super::jobs) belongs to one open connection, and to one generation of the tree. The server closes all
+//! connections before it replaces the tree, and `Cnxn::close` ends their jobs. So no kind of job has to check either.
 
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, ReplyHeader};
@@ -13,6 +13,7 @@ use crate::proto::op::OpCode;
 use crate::request::list_cache::{ListCache, ListKey};
 use crate::request::lists::{List, ListFormat};
 use crate::request::long_read::{LongRead, ShardState};
+use crate::request::precompute::DECODED_FACTOR;
 use crate::request::prepare::Rules;
 use crate::request::recent_changes::{HistoryLost, Replay};
 use crate::request::reply;
@@ -20,6 +21,9 @@ use crate::request::set_watches::LongRestore;
 use crate::tree::LongList;
 use crate::types::Instant;
 use crate::work::WorkBudget;
+
+/// Lists with more children than this are built in steps.
+pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
 
 /// A reply under construction.
 pub(super) struct LongReply {
@@ -33,6 +37,8 @@ pub(super) struct LongReply {
     pub(super) since: Instant,
     /// Its bytes in the output so far.
     pub(super) bytes: usize,
+    /// The length of its request.
+    pub(super) request_bytes: usize,
     /// Whether it waits until the client has read earlier output.
     pub(super) is_parked: bool,
     pub(super) content: Content,
@@ -68,7 +74,7 @@ pub(super) struct ListReply {
 
 impl LongReply {
     pub(super) fn new(at: usize, op: OpCode, header: ReplyHeader, since: Instant, content: Content) -> LongReply {
-        LongReply { at, op, header, since, bytes: 0, is_parked: false, content, subject: None }
+        LongReply { at, op, header, since, bytes: 0, request_bytes: 0, is_parked: false, content, subject: None }
     }
 
     /// Whether the reply will show later versions of the tree than that of its request.
@@ -79,10 +85,34 @@ impl LongReply {
         }
     }
 
+    /// Whether the output so far ends within a frame of this reply, so that no other frame can come next.
+    pub(super) fn is_within_frame(&self) -> bool {
+        match self.content {
+            Content::Read(_) => self.bytes > 0,
+            Content::List(_) | Content::Replay(_) | Content::Restore(_) => false,
+        }
+    }
+
+    /// The path of the list that it builds, if other clients can then get that from the cache.
+    pub(super) fn shared_list(&self) -> Option<&str> {
+        let Content::List(Some(list)) = &self.content else { return None };
+        list.key.as_ref().map(ListKey::path)
+    }
+
+    /// An estimate of its memory, without its output.
+    pub(super) fn memory_bytes(&self) -> usize {
+        size_of::<LongReply>()
+            + match &self.content {
+                Content::List(list) => list.as_ref().map_or(0, |reply| reply.list.memory_bytes()),
+                Content::Read(read) => read.memory_bytes(),
+                Content::Replay(_) | Content::Restore(_) => DECODED_FACTOR * self.request_bytes,
+            }
+    }
+
     /// Returns the next bytes, which may be none, and whether the reply is complete.
     pub(super) fn step(
         &mut self,
-        shard: ShardState<'_>,
+        mut shard: ShardState<'_>,
         budget: &mut WorkBudget,
     ) -> Result<(Vec<u8>, bool), HistoryLost> {
         let mut out = Vec::new();
@@ -90,7 +120,7 @@ impl LongReply {
             Content::Replay(replay) => replay.step(shard.recent, budget, &mut out)?,
             Content::Restore(restore) => restore.step(shard, budget, &mut out),
             Content::Read(read) => read.step(shard, budget, &mut out),
-            Content::List(list) => match list.take_if(|list| list.step(budget)) {
+            Content::List(list) => match list.take_if(|list| list.step(&mut shard, budget)) {
                 Some(complete) => return Ok((complete.into_frame(self.header, shard.lists), true)),
                 None => false,
             },
@@ -106,21 +136,23 @@ impl ListReply {
         (children, form, key): (LongList, ListFormat, Option<ListKey>),
         ids: &[Id],
         rules: &Rules,
-        cache: &ListCache,
     ) -> ListReply {
         let mut out = Vec::new();
         let start = frame::begin(&mut out);
         header.encode(&mut out);
         let names_at = (!matches!(form, ListFormat::Page(_))).then_some(out.len() + size_of::<i32>());
-        let mut list = List::new(out, children, form);
-        if let Some(index) = key.as_ref().and_then(|key| cache.age_index(key)) {
-            list.reuse_index(index);
-        }
+        let list = List::new(out, children, form);
         ListReply { start, list, names_at, key, ids: ids.to_vec(), rules: *rules, failed: None }
     }
 
     /// Returns whether the reply is complete.
-    fn step(&mut self, budget: &mut WorkBudget) -> bool {
+    fn step(&mut self, shard: &mut ShardState<'_>, budget: &mut WorkBudget) -> bool {
+        if let Some(key) = &self.key
+            && self.list.reuse_cached(key, shard.lists, shard.recent, budget)
+        {
+            self.key = None;
+            return true;
+        }
         self.list.step(budget, &self.ids, &self.rules).unwrap_or_else(|error| {
             self.failed = Some(error);
             true

@@ -2,10 +2,13 @@
 //! removal of many watches, and large reads.
 //!
 //! A large read takes a good part of a turn, such as a `setWatches` with hundreds of paths. It is answered at once if
-//! the turn has room. Otherwise its connection waits for a later turn, in the order of arrival, and small requests of
-//! other connections pass it. So a thousand clients that restore their watches delay only each other.
+//! the turn has room, and the server has memory for output. Otherwise its connection waits for a later turn, in the
+//! order of arrival, and small requests of other connections pass it. So a thousand clients that restore their watches
+//! delay only each other. Reads that may take several turns have [a queue of their own](super::jobs).
 
-use super::state::Cnxn;
+use super::long_reply::LISTED_AT_ONCE_MAX;
+use super::state::{Cnxn, Grant};
+use super::wait::Wait;
 use super::{Cnxns, namespaces};
 use crate::proto::frame::{self, Next, Request};
 use crate::proto::op::OpCode;
@@ -22,37 +25,62 @@ const WATCH_BYTES_PER_UNIT: usize = 8;
 /// The same for the data of a znode, which is copied only once.
 const DATA_BYTES_PER_UNIT: usize = 256;
 
+/// A `setWatches` or a multiRead is a job from so many bytes for each unit of a turn on.
+const JOB_REQUEST_BYTES_PER_UNIT: usize = 4;
+
 /// The kinds of long work. They take turns to be first, so none starves.
-const JOBS: [fn(&mut Cnxns); 5] = [
-    Cnxns::continue_replies,
-    Cnxns::remove_watches,
-    Cnxns::deliver_queued,
-    Cnxns::send_deferred,
-    Cnxns::admit_large_reads,
-];
+const KINDS: [fn(&mut Cnxns); 5] =
+    [Cnxns::run_jobs, Cnxns::remove_watches, Cnxns::deliver_queued, Cnxns::send_deferred, Cnxns::admit_large_reads];
+
+/// A read that takes a good part of a turn, or more.
+pub(super) struct LargeRead {
+    /// Its estimated work.
+    pub(super) units: usize,
+    /// Whether it may take several turns.
+    is_job: bool,
+}
+
+impl LargeRead {
+    /// The queue that it must still pass while the shard is contended.
+    pub(super) fn wait_after(&self, grant: Grant) -> Option<Wait> {
+        let (needed, wait) = if self.is_job { (Grant::Job, Wait::Job) } else { (Grant::Turn, Wait::Turn) };
+        (grant < needed).then_some(wait)
+    }
+}
 
 impl Cnxns {
     /// Whether [`Cnxns::run_deferred`] has work. It also renews a budget that is spent.
     #[inline]
     pub fn has_deferred_work(&self) -> bool {
-        let has_events = !self.events.is_empty() || !self.deferred_sends.is_empty();
-        self.is_contended() || has_events || !self.long_replies.is_empty() || self.watches.has_pending_removals()
+        let has_cleanup = self.events.has_work() || self.watches.has_pending_removals();
+        self.work.is_spent() || has_cleanup || self.has_runnable_reads() || self.may_admit_long_requests()
     }
 
-    /// Whether a long reply can continue. [`Cnxns::take_output`] may cause that.
-    pub fn has_long_replies(&self) -> bool {
-        !self.long_replies.is_empty()
+    /// Whether a job or a large read can continue. [`Cnxns::take_output`] may cause that.
+    #[inline]
+    pub fn has_runnable_reads(&self) -> bool {
+        self.has_runnable_jobs() || !self.flow.for_turn.is_empty() && !self.flow.output_is_full
     }
 
     /// Begins a turn, and continues the work that earlier ones have left.
     pub fn run_deferred(&mut self) {
         self.work.renew();
-        self.first_job = (self.first_job + 1) % JOBS.len();
-        for job in JOBS.iter().cycle().skip(self.first_job).take(JOBS.len()) {
+        if self.limits.deferred.must_send_events() {
+            self.send_deferred();
+        }
+        if self.limits.deferred.must_remove_watches() && !self.work.is_spent() {
+            self.remove_watches();
+        }
+        if !self.work.is_spent() {
+            self.first_kind = (self.first_kind + 1) % KINDS.len();
+        }
+        for run in KINDS.iter().cycle().skip(self.first_kind).take(KINDS.len()) {
             if !self.work.is_spent() {
-                job(self);
+                run(self);
             }
         }
+        self.admit_long_requests();
+        self.count_deferred();
     }
 
     /// See [`WorkBudget::take_long_job`](work::WorkBudget::take_long_job).
@@ -60,48 +88,46 @@ impl Cnxns {
         self.work.take_long_job()
     }
 
-    /// Whether a large read must wait for a later turn.
+    /// Whether a large read may have to wait.
     #[inline(always)]
     pub(super) fn is_contended(&self) -> bool {
-        self.work.is_spent() || !self.flow.for_turn.is_empty()
+        self.work.is_spent() || !self.flow.for_turn.is_empty() || !self.flow.jobs.is_empty() || self.flow.output_is_full
     }
 
-    /// The estimated work of the first request in `bytes`, if it is a large read.
+    /// The first request in `bytes`, if it is a large read.
     #[inline(never)]
-    pub(super) fn large_read_units(&self, cnxn: &Cnxn, bytes: &[u8]) -> Option<usize> {
+    pub(super) fn large_read(&self, cnxn: &Cnxn, bytes: &[u8]) -> Option<LargeRead> {
         let Next::Frame(frame) = frame::peek(bytes, cnxn.dialect.frame_bytes_max(self.settings.frame_bytes_max)) else {
             return None;
         };
         let request = Request::all(&bytes[..size_of::<i32>() + frame.len()]).next()?;
         let op = OpCode::from_client(request.op, cnxn.dialect)?;
+        let mut read = self.estimate(cnxn, op, request.body);
         // The connection's queued events come before the reply.
-        let units = self.events.units_for(cnxn) + self.estimated_units(cnxn, op, request.body);
-        Some(units).filter(|units| *units >= (work::turn_units() / LARGE_READ_FRACTION).max(1))
+        read.units += self.events.units_for(cnxn);
+        (read.is_job || read.units >= (work::turn_units() / LARGE_READ_FRACTION).max(1)).then_some(read)
     }
 
-    fn estimated_units(&self, cnxn: &Cnxn, op: OpCode, body: &[u8]) -> usize {
-        let reply_bytes = match op {
-            OpCode::GetEphemerals => return ephemerals_units(),
+    fn estimate(&self, cnxn: &Cnxn, op: OpCode, body: &[u8]) -> LargeRead {
+        let is_long = body.len() >= JOB_REQUEST_BYTES_PER_UNIT * work::turn_units();
+        let reply_bytes = || read::reply_bytes(&self.tree, cnxn.dialect, op, body);
+        let has_many_children = || child_count(&self.tree, op, body) > LISTED_AT_ONCE_MAX;
+        let (reply_bytes, is_job) = match op {
+            OpCode::GetEphemerals => return LargeRead { units: ephemerals_units(), is_job: false },
+            OpCode::GetData => (reply_bytes(), false),
+            OpCode::GetChildren | OpCode::GetChildren2 | OpCode::ListFiltered | OpCode::ListDetailed => {
+                (reply_bytes(), has_many_children())
+            }
+            OpCode::GetChildrenPage => (0, has_many_children()),
+            OpCode::MultiRead if !is_long => {
+                let bytes = reply_bytes();
+                (bytes, bytes >= read::LONG_REPLY_BYTES_MIN)
+            }
             // To estimate their replies would cost as much as to make them.
-            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead | OpCode::GetChildrenPage => 0,
-            OpCode::GetData
-            | OpCode::GetChildren
-            | OpCode::GetChildren2
-            | OpCode::ListFiltered
-            | OpCode::ListDetailed => read::reply_bytes(&self.tree, cnxn.dialect, op, body),
-            _ => return 0,
+            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => (0, is_long),
+            _ => return LargeRead { units: 0, is_job: false },
         };
-        read_units(&self.tree, op, body, reply_bytes)
-    }
-
-    fn continue_replies(&mut self) {
-        while !self.work.is_spent()
-            && let Some(id) = self.long_replies.pop_front()
-        {
-            self.continue_long_reply(id);
-            self.work.spend(cost::SEND);
-        }
-        self.check_watch_limit();
+        LargeRead { units: read_units(&self.tree, op, body, reply_bytes), is_job }
     }
 
     fn remove_watches(&mut self) {
@@ -117,10 +143,10 @@ impl Cnxns {
 
     /// Wakes the connections whose large reads fit into this turn.
     fn admit_large_reads(&mut self) {
-        while !self.work.is_spent() {
+        while !self.work.is_spent() && !self.flow.output_is_full {
             let Some(slot) = self.flow.for_turn.wake(&mut self.slots).next() else { return };
             let cnxn = &mut self.slots[slot];
-            cnxn.has_turn = true;
+            cnxn.grant = Grant::Turn;
             self.work.spend(cnxn.large_read_units);
             self.ready.push(slot);
         }
@@ -146,13 +172,18 @@ pub(super) fn read_units(tree: &Tree, op: OpCode, body: &[u8], reply_bytes: usiz
         OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => body.len() / WATCH_BYTES_PER_UNIT + of_reply,
         OpCode::GetData => reply_bytes / DATA_BYTES_PER_UNIT,
         op if visits_children(op) => {
-            let parent = namespaces::path(op, body).and_then(|path| tree.get(str::from_utf8(path).ok()?));
             // Each child is collected, and then shown. A longer list is made in steps, which spend their own units.
-            let visits = 2 * parent.map_or(0, |parent| parent.child_count());
+            let visits = 2 * child_count(tree, op, body);
             (cost::VISIT * visits).min(work::turn_units()) + of_reply
         }
         _ => body.len() / cost::BYTES_PER_UNIT + of_reply,
     }
+}
+
+/// The number of children of the znode that a request names.
+fn child_count(tree: &Tree, op: OpCode, body: &[u8]) -> usize {
+    let parent = namespaces::path(op, body).and_then(|path| tree.get(str::from_utf8(path).ok()?));
+    parent.map_or(0, |parent| parent.child_count())
 }
 
 pub(super) fn ephemerals_units() -> usize {

@@ -3,6 +3,7 @@
 //! A client closes a connection on which its ping gets no reply. So while requests wait for long, the server reads on,
 //! and records the pings among them (`pings.rs`). All frames stay in the buffer until their turn.
 
+use super::deferred_memory::SHORT_REQUEST_BYTES;
 use super::state::{Cnxn, Pending, Phase};
 use super::wait::Wait;
 use super::{Cnxns, Progress};
@@ -12,6 +13,7 @@ use crate::tree::watch::Slot;
 use crate::types::Instant;
 
 /// With so many bytes behind the first waiting request, the server stops reading. Later pings wait in the socket.
+/// It stops much earlier if such input has overdrawn the memory for deferred work.
 pub(super) const AHEAD_BYTES_MAX: usize = 256 << 10;
 /// The same under a rate limit or the throttle. It exceeds the usual buffers of two sockets, where the requests of a
 /// dead client would pass for signs of life. Once `Settings::ahead_bytes_max` is used up, the lower limit applies.
@@ -20,6 +22,11 @@ pub(super) const LIMITED_AHEAD_BYTES_MAX: usize = 16 << 20;
 pub(super) const STALLED_MS: u64 = 200;
 
 impl Cnxn {
+    /// Whether its next request waits for a rate limit or the throttle, which may take hours.
+    pub(super) fn is_rate_limited(&self) -> bool {
+        matches!(self.wait, Some(Wait::RateLimit | Wait::Throttle))
+    }
+
     /// Whether its oldest request has waited for long.
     pub(super) fn is_stalled(&self, now: Instant) -> bool {
         self.waits_since().is_some_and(|since| now.since_ms(since) >= STALLED_MS)
@@ -67,16 +74,22 @@ impl Cnxns {
             cnxn.ahead_arrived = arrived;
             cnxn.heard = now;
             cnxn.looked_ahead += length;
-            self.flow.ahead_bytes += length;
+            if cnxn.is_rate_limited() {
+                self.flow.ahead_bytes += length;
+            }
         }
         if cnxn.answer_overdue_pings(now, self.tree.zxid(), &mut self.counters) {
             self.ready.push(slot);
         }
-        let is_limited = matches!(cnxn.wait, Some(Wait::RateLimit | Wait::Throttle));
         let share = &mut self.limits.read_ahead;
         share.update(self.flow.ahead_bytes);
-        let reads_far = is_limited && share.total(self.flow.ahead_bytes) < share.limit();
-        let bytes_max = if reads_far { LIMITED_AHEAD_BYTES_MAX } else { AHEAD_BYTES_MAX };
+        let bytes_max = if cnxn.is_rate_limited() && share.total(self.flow.ahead_bytes) < share.limit() {
+            LIMITED_AHEAD_BYTES_MAX
+        } else if self.limits.deferred.is_overdrawn() {
+            SHORT_REQUEST_BYTES
+        } else {
+            AHEAD_BYTES_MAX
+        };
         let ahead_bytes = bytes.len() - first(bytes).map_or(0, |(_, length)| length);
         // A full buffer must drain by half. Otherwise old requests would keep arriving from the socket.
         cnxn.input_is_full = ahead_bytes >= if cnxn.input_is_full { bytes_max / 2 } else { bytes_max };

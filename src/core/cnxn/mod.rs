@@ -11,7 +11,8 @@
 //! * A read that sets a watch does so on the version that it shows.
 //!
 //! Each decision has a type with its own state: `admission` and `logins` let clients in, `flow` lets them [wait](Wait),
-//! `shared_limits` counts what they use, and `liveness` and `leases` keep their sessions alive.
+//! `jobs` orders their long reads, `shared_limits` counts what they use, and `liveness` and `leases` keep their
+//! sessions alive.
 //!
 //! This module does no I/O: it only exchanges bytes and messages with its driver (`shard::client`). Source:
 //! `NIOServerCnxn`, `ZooKeeperServer.processConnectRequest`, `CommitProcessor`, `FinalRequestProcessor`.
@@ -24,10 +25,12 @@ mod close_reason;
 mod commits;
 mod contact;
 mod counters;
+mod deferred_memory;
 mod events;
 mod flow;
 mod four_letter;
 mod handshakes;
+mod jobs;
 pub mod journal;
 pub mod large_replies;
 mod leases;
@@ -47,6 +50,7 @@ mod read_samples;
 mod reads;
 mod request_limit;
 mod requests;
+mod restoring;
 mod settings;
 mod shared_limits;
 mod slots;
@@ -56,7 +60,6 @@ mod tests;
 mod wait;
 mod writes;
 
-use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 
 use self::admission::ClientAdmission;
@@ -65,6 +68,7 @@ pub use self::budget::Budgets;
 pub use self::close_reason::CloseReason;
 use self::commits::ReplyCounts;
 pub use self::counters::{Counters, Latency, Summary};
+pub use self::deferred_memory::DeferredBytes;
 use self::events::EventQueue;
 use self::flow::FlowControl;
 pub use self::four_letter::{FourLetter, PendingCommand};
@@ -80,7 +84,9 @@ pub use self::queues::{QueueMetrics, RequestCounts};
 pub use self::rate_limits::ClientRateLimit;
 pub use self::read_samples::{ReadSample, ReadSamples};
 pub use self::requests::Progress;
-pub use self::settings::{AHEAD_BUDGET_BYTES_MIN, OUTPUT_BUDGET_BYTES_MIN, RequestThrottle, Settings};
+pub use self::settings::{
+    AHEAD_BUDGET_BYTES_MIN, DEFERRED_BUDGET_BYTES_MIN, OUTPUT_BUDGET_BYTES_MIN, RequestThrottle, Settings,
+};
 use self::shared_limits::SharedLimits;
 use self::slots::Slots;
 pub use self::state::CnxnInfo;
@@ -114,14 +120,10 @@ pub struct Cnxns {
     recent: SharedRecent,
     lists: ListCache,
     events: EventQueue,
-    /// Connections with events that wait for their turn to send, in order.
-    deferred_sends: VecDeque<CnxnId>,
-    /// Connections with replies that are built in steps, which take turns.
-    long_replies: VecDeque<CnxnId>,
     /// What is left of this turn.
     work: WorkBudget,
     /// The kind of long work that came first in the last turn.
-    first_job: usize,
+    first_kind: usize,
 
     ordering_requests: Vec<OrderingRequest>,
     ready: Vec<Slot>,
@@ -170,10 +172,8 @@ impl Cnxns {
             recent: SharedRecent::default(),
             lists: ListCache::default(),
             events: EventQueue::default(),
-            deferred_sends: VecDeque::new(),
-            long_replies: VecDeque::new(),
             work: WorkBudget::default(),
-            first_job: 0,
+            first_kind: 0,
             ordering_requests: Vec::new(),
             ready: Vec::new(),
             commands: Vec::new(),
@@ -381,8 +381,11 @@ impl Cnxns {
         if self.settings.forwards {
             self.ordering_requests.push(OrderingRequest::Disconnected(id));
         }
-        self.flow.queued.forget(&mut self.slots[id.slot]);
-        self.limits.forget(&mut self.slots[id.slot]);
+        let cnxn = &mut self.slots[id.slot];
+        self.limits.forget(cnxn);
+        self.flow.queued.forget(cnxn);
+        self.flow.jobs.finish(cnxn);
+        self.events.forget_unsent(cnxn);
         let done = self.watches.remove_all(id.slot);
         self.slots.remove(id.slot);
         if done {

@@ -6,7 +6,6 @@ use super::close_reason::CloseReason;
 use super::long_reply::{Content, LongReply};
 use super::settings::OUTPUT_BUDGET_BYTES_MIN;
 use super::state::Cnxn;
-use crate::request::long_read::{BYTES_PER_STEP, ShardState};
 use crate::types::{CnxnId, Instant};
 
 /// The server stops reading a connection whose unsent output is larger than this, until the client reads some.
@@ -25,6 +24,11 @@ pub(super) const PENDING_KEPT: usize = 64;
 pub(super) const STREAMED_PAUSE_MS_MAX: u64 = 60_000;
 /// The same if the client reads, but needs longer than this for the whole reply.
 pub(super) const STREAMED_MS_MAX: u64 = 3_600_000;
+/// While the server has too much unsent output, large reads wait on shards with more than this fraction of their part.
+const RESERVE_FRACTION: usize = 8;
+/// Events cannot wait. If they exceed the limit on output by this fraction, every client that is behind with them
+/// counts as not reading.
+const OVERDRAFT_FRACTION: usize = 4;
 
 impl Cnxn {
     /// Whether the connection has too much output besides its largest reply, which has no limit.
@@ -41,10 +45,12 @@ impl Cnxn {
         self.unsent() > 0 && now.since_ms(self.output_read_at) >= OUTPUT_STUCK_MS
     }
 
-    /// Replaces its part in the sum of unsent output. That of an aborted connection is about to be freed.
+    /// Replaces its part in the sum of unsent output. That of an aborted connection is about to be freed. A long reply
+    /// that waits for its client counts with all its memory.
     fn recount_output(&mut self, sum: &mut usize) {
         *sum -= self.counted_output;
-        self.counted_output = if self.abort { 0 } else { self.unsent() };
+        let parked = self.long_replies.front().filter(|reply| reply.is_parked).map_or(0, LongReply::memory_bytes);
+        self.counted_output = if self.abort { 0 } else { self.unsent() + parked };
         *sum += self.counted_output;
     }
 
@@ -103,7 +109,7 @@ impl Cnxns {
             cnxn.in_flight = at;
             cnxn.output_read_at = now;
             if std::mem::take(&mut cnxn.long_replies[0].is_parked) {
-                self.long_replies.push_back(id);
+                self.flow.jobs.enqueue(cnxn);
             }
             return None;
         }
@@ -135,8 +141,11 @@ impl Cnxns {
     }
 
     fn check_whether_output_is_tight(&mut self) {
-        let total = self.limits.unsent_output.total(self.limits.unsent_bytes);
+        let share = &self.limits.unsent_output;
+        let total = share.total(self.limits.unsent_bytes);
         self.flow.output_is_tight = total > OUTPUT_BUDGET_BYTES_MIN / 2;
+        self.flow.output_is_full =
+            total > share.limit() && self.limits.unsent_bytes > share.fair_part() / RESERVE_FRACTION;
     }
 
     /// The client has read some of the output, but not all.
@@ -183,7 +192,12 @@ impl Cnxns {
     /// if that is on this shard.
     pub(super) fn close_non_readers(&mut self) {
         let now = self.now;
-        let is_non_reader = |cnxn: &&mut Cnxn| !cnxn.abort && (cnxn.is_stuck(now) || cnxn.is_overfull());
+        let share = &self.limits.unsent_output;
+        let is_overdrawn = share.total(self.limits.unsent_bytes) > share.limit() + share.limit() / OVERDRAFT_FRACTION;
+        let is_behind =
+            |cnxn: &Cnxn| is_overdrawn && cnxn.in_flight > 0 && cnxn.queued_besides_largest() > OUTPUT_KEPT_BYTES;
+        let is_non_reader =
+            |cnxn: &&mut Cnxn| !cnxn.abort && (cnxn.is_stuck(now) || cnxn.is_overfull() || is_behind(cnxn));
         let mut non_readers: Vec<&mut Cnxn> = self.slots.iter_mut().filter(is_non_reader).collect();
         non_readers.sort_by_key(|cnxn| (cnxn.counted_output, std::cmp::Reverse(cnxn.id.slot)));
         let limits = &mut self.limits;
@@ -196,62 +210,5 @@ impl Cnxns {
             cnxn.abort(CloseReason::NotReading);
             self.ready.push(cnxn.id.slot);
         }
-    }
-
-    /// Continues the first long reply of a connection.
-    pub(super) fn continue_long_reply(&mut self, id: CnxnId) {
-        self.deliver_events_to(id.slot);
-        let now = self.now;
-        let Some(cnxn) = self.slots.get_mut(id) else { return };
-        let Some(long_reply) = cnxn.long_replies.front_mut() else { return };
-        if matches!(long_reply.content, Content::Read(_) | Content::Replay(_)) {
-            long_reply.is_parked = long_reply.at >= BYTES_PER_STEP;
-            if long_reply.is_parked {
-                return;
-            }
-            // The client keeps up, and its pings are not read meanwhile.
-            cnxn.heard = now;
-        }
-        if long_reply.follows_newest_version() {
-            // Its connection has no other request. So all later output is events, which must come first.
-            long_reply.at = cnxn.out.len();
-        }
-        let shard =
-            ShardState { tree: &self.tree, watches: &mut self.watches, lists: &mut self.lists, recent: &self.recent };
-        let Ok((mut next, is_complete)) = long_reply.step(shard, &mut self.work) else {
-            return self.close(id, CloseReason::HistoryLost);
-        };
-        let added = next.len();
-        long_reply.bytes += added;
-        if added > 0 {
-            let mut behind = cnxn.out.split_off(long_reply.at);
-            cnxn.out.append(&mut next);
-            cnxn.out.append(&mut behind);
-            cnxn.out_largest = cnxn.out_largest.max(added);
-            for long_reply in &mut cnxn.long_replies {
-                long_reply.at += added;
-            }
-            self.ready.push(id.slot);
-        }
-        let complete = cnxn.long_replies.pop_front_if(|_| is_complete);
-        if !cnxn.long_replies.is_empty() {
-            self.long_replies.push_back(id);
-        }
-        let Some(LongReply { op, header, since, bytes, content, subject, .. }) = complete else { return };
-        if let Some(path) = subject {
-            self.recorder.large_replies.record(now, cnxn.peer, op, &path, bytes);
-        }
-        match content {
-            Content::List(_) | Content::Restore(_) => {}
-            Content::Read(read) => {
-                cnxn.report_limit(read.exceeded());
-                self.counters.namespaces.read(op, read.body(), bytes, |path| self.tree.get(path).is_some())
-            }
-            Content::Replay(replay) => cnxn.report_gap(&replay, &mut self.counters),
-        }
-        self.recorder.answered(cnxn, op, header.xid, header.zxid, since, now);
-        self.counters.ops.add(op, 1);
-        self.counters.read(now.since_ms(since), bytes);
-        self.ready.push(id.slot);
     }
 }

@@ -51,7 +51,7 @@ impl Cnxn {
         while self.has_overdue_ping(now) {
             self.pings.unanswered.pop_front();
             self.pings.answered_early += 1;
-            self.put_ping_reply(now, XID_PING, zxid, counters);
+            self.put_early_ping_reply(now, zxid, counters);
         }
         self.pings.answered_early > before
     }
@@ -66,6 +66,18 @@ impl Cnxn {
         }
         let wait_ms_max = self.timeout_ms().max(TIMEOUT_MS_MIN) / WAIT_FRACTION - TICK_MS;
         now.since_ms(*since) >= wait_ms_max || self.pings.unanswered.len() > WAITING_MAX
+    }
+
+    /// A reply that overtakes the restore of watches, or a long reply, has no zxid. The client may not have got all
+    /// events up to the newest one yet.
+    fn put_early_ping_reply(&mut self, now: Instant, zxid: Zxid, counters: &mut Counters) {
+        let may_lack_events = self.restoring.is_some() || self.has_long_reply();
+        let start = self.out.len();
+        self.put_ping_reply(now, XID_PING, if may_lack_events { Zxid::ZERO } else { zxid }, counters);
+        if self.long_replies.front().is_some_and(|reply| !reply.is_within_frame()) {
+            let frame = self.out.split_off(start);
+            self.insert_before_long_replies(frame);
+        }
     }
 
     fn put_ping_reply(&mut self, now: Instant, xid: i32, zxid: Zxid, counters: &mut Counters) {

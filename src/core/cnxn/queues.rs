@@ -48,6 +48,7 @@ pub(super) struct QueuedTotals {
     cnxns: u64,
     outstanding: usize,
     large_bytes: usize,
+    memory_bytes: usize,
     /// Writes directly behind another kind of request.
     pinning_writes: usize,
 }
@@ -65,6 +66,12 @@ impl QueuedTotals {
     /// The size of all large requests.
     pub(super) fn large_bytes(&self) -> usize {
         self.large_bytes
+    }
+
+    /// See [`Pending::memory_bytes`].
+    #[inline(always)]
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory_bytes
     }
 
     /// Whether the next write of this connection would pin a version too many.
@@ -88,6 +95,7 @@ impl QueuedTotals {
         self.cnxns += u64::from(cnxn.pending.is_empty());
         self.outstanding += usize::from(pending.counts());
         self.large_bytes += pending.large_bytes();
+        self.memory_bytes += pending.memory_bytes();
         cnxn.awaited_bytes += pending.reply_bytes();
         cnxn.pending.push_back(pending);
     }
@@ -103,6 +111,7 @@ impl QueuedTotals {
         self.cnxns -= u64::from(cnxn.pending.is_empty());
         self.outstanding -= usize::from(pending.counts());
         self.large_bytes -= pending.large_bytes();
+        self.memory_bytes -= pending.memory_bytes();
         cnxn.awaited_bytes -= pending.reply_bytes();
         Some(pending)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::close_reason::CloseReason;
-use super::long_reply::{Content, ListReply, LongReply};
+use super::long_reply::{Content, LISTED_AT_ONCE_MAX, ListReply, LongReply};
 use super::read_samples::ReadSample;
 use super::state::{Cnxn, Pending};
 use super::{Cnxns, Counters, Recorder, large_replies, long_work, namespaces};
@@ -22,8 +22,6 @@ use crate::work::{Job, WorkBudget};
 
 /// Length and header of a reply, without a body.
 const ERROR_REPLY_BYTES: usize = 4 + 16;
-/// Lists with more children than this are built in steps.
-pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
 /// The work of a replay in the turn of its request. That completes one without events, once the index is there.
 const REPLAY_UNITS_AT_ONCE: usize = 512;
 
@@ -94,9 +92,7 @@ impl Cnxns {
         match begin_reply(now, cnxn, reader, request, settings.watch_replay, counters) {
             Ok(None) => {}
             Ok(Some(content)) => {
-                if cnxn.long_replies.is_empty() {
-                    self.long_replies.push_back(cnxn.id);
-                }
+                self.flow.jobs.enqueue(cnxn);
                 let subject = if cnxn.dialect == Dialect::Keeper {
                     None
                 } else {
@@ -105,13 +101,22 @@ impl Cnxns {
                 self.work.spend(long_work::read_units(tree, op, body, 0));
                 let at = cnxn.out.len();
                 let header = ReplyHeader { xid, zxid: tree.zxid(), err: 0 };
-                cnxn.long_replies.push_back(LongReply { subject, ..LongReply::new(at, op, header, since, content) });
+                cnxn.long_replies.push_back(LongReply {
+                    subject,
+                    request_bytes: body.len(),
+                    ..LongReply::new(at, op, header, since, content)
+                });
+                self.limits.deferred.recount_jobs(cnxn);
+                self.count_deferred();
                 return self.check_watch_limit();
             }
             Err(HistoryLost) => {
                 ready.push(slot);
                 return cnxn.close(CloseReason::HistoryLost);
             }
+        }
+        if let Some(restoring) = &mut cnxn.restoring {
+            restoring.finish_reply(&mut cnxn.out);
         }
         self.recorder.answered(cnxn, op, xid, tree.zxid(), since, now);
         let bytes = cnxn.out.len() - before;
@@ -169,7 +174,7 @@ fn begin_reply(
         }
     }
     if let Some(list) = reader.long_list(read, LISTED_AT_ONCE_MAX) {
-        let reply = ListReply::new(ReplyHeader { xid, zxid, err: 0 }, list, ids, reader.rules, reader.lists);
+        let reply = ListReply::new(ReplyHeader { xid, zxid, err: 0 }, list, ids, reader.rules);
         return Ok(Some(Content::List(Some(Box::new(reply)))));
     }
     if !reader.answer(xid, read, &mut cnxn.out) {

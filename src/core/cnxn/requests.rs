@@ -11,9 +11,9 @@ use super::logins::LoginRequest;
 use super::look_ahead::STALLED_MS;
 use super::rate_limits::Charge;
 use super::reads::ReadRequest;
-use super::state::{Handshake, Pending, Phase, QueuePlace};
+use super::state::{Grant, Handshake, Pending, Phase, QueuePlace};
 use super::wait::Wait;
-use super::{Cnxns, RequestThrottle, long_work};
+use super::{Cnxns, RequestThrottle, long_work, restoring};
 use crate::jute::Reader as JuteReader;
 use crate::planted::{self, Bug};
 use crate::proto::ErrorCode;
@@ -87,6 +87,7 @@ impl Cnxns {
                 break progress;
             }
         };
+        self.charge_input(id.slot, bytes.len());
         if self.limits.is_unbalanced { self.end_turn_at_limit(id, progress) } else { progress }
     }
 
@@ -123,15 +124,14 @@ impl Cnxns {
         if matches!(wait, Some(Wait::Outstanding | Wait::Throttle)) {
             wait = self.find_room(now, id.slot, bytes, wait);
         }
-        if wait == Some(Wait::Turn) {
-            self.slots[id.slot].large_read_units =
-                self.large_read_units(&self.slots[id.slot], bytes).unwrap_or_default();
+        if matches!(wait, Some(Wait::Job | Wait::Turn | Wait::Memory)) {
+            self.measure_waiting_request(id, bytes);
         }
         let cnxn = &mut self.slots[id.slot];
         self.flow.set_wait(now, cnxn, wait, &mut self.counters);
         Break(match wait {
             None | Some(Wait::Commit) => return Continue(()),
-            Some(Wait::Command | Wait::LongReply) => Progress::Paused,
+            Some(Wait::Command | Wait::Memory) => Progress::Paused,
             Some(Wait::Output) => Progress::Full,
             Some(Wait::Handshake) => {
                 // The end of the stream prevents the fence.
@@ -143,7 +143,16 @@ impl Cnxns {
             Some(Wait::Login | Wait::Fence | Wait::RateLimit) => self.look_ahead(now, id.slot, bytes),
             // Silence ends this wait, so the server must also listen while the requests make progress.
             Some(Wait::Throttle) if now.since_ms(cnxn.heard) >= STALLED_MS => self.look_ahead(now, id.slot, bytes),
-            Some(Wait::Outstanding | Wait::Batch | Wait::Leader | Wait::Tree | Wait::Turn | Wait::Throttle) => {
+            Some(
+                Wait::LongReply
+                | Wait::Outstanding
+                | Wait::Batch
+                | Wait::Leader
+                | Wait::Tree
+                | Wait::Job
+                | Wait::Turn
+                | Wait::Throttle,
+            ) => {
                 cnxn.paused_since.get_or_insert(now);
                 let mut must_look_ahead = cnxn.must_look_ahead(now);
                 if planted::is(Bug::PingsWaitUnderBackpressure) {
@@ -152,6 +161,17 @@ impl Cnxns {
                 if must_look_ahead { self.look_ahead(now, id.slot, bytes) } else { Progress::Paused }
             }
         })
+    }
+
+    /// Records what the first request in `bytes` will cost when its queue admits it.
+    #[cold]
+    fn measure_waiting_request(&mut self, id: CnxnId, bytes: &[u8]) {
+        let cnxn = &self.slots[id.slot];
+        let units = self.large_read(cnxn, bytes).map_or(0, |read| read.units);
+        let length = self.incomplete_long_request(cnxn, bytes).unwrap_or(0);
+        let cnxn = &mut self.slots[id.slot];
+        cnxn.large_read_units = units;
+        cnxn.long_request_bytes = length;
     }
 
     /// Handles the next frame, and those that can go with it. Breaks if it is incomplete.
@@ -185,7 +205,7 @@ impl Cnxns {
         let cnxn = &mut self.slots[id.slot];
         let length = 4 + frame.len();
         cnxn.consumed(now, length);
-        cnxn.has_turn = false;
+        let grant = std::mem::replace(&mut cnxn.grant, Grant::None);
         self.counters.received += 1;
         self.counters.received_bytes += length as u64;
         if cnxn.phase == Phase::New {
@@ -208,6 +228,9 @@ impl Cnxns {
                 bytes.advance(length);
                 turn.frames -= 1;
             }
+        }
+        if grant == Grant::Job && !self.slots[id.slot].has_long_reply() {
+            self.flow.jobs.finish(&mut self.slots[id.slot]);
         }
         Continue(())
     }
@@ -240,12 +263,16 @@ impl Cnxns {
         let Cnxns { slots, settings, counters, tree, .. } = self;
         let cnxn = &mut slots[id.slot];
         let xid = header.xid;
+        let op = OpCode::from_client(header.op, cnxn.dialect);
+        if cnxn.restoring.is_some() && !restoring::continues_with(op) {
+            cnxn.restoring = None;
+        }
         // A znode with the path of this query is a normal one, and so is the answer if an earlier write may create it.
         let asks_for_features = || {
             let is_missing = |query: FeatureQuery| tree.get(query.path()).is_none();
             settings.keeper_features && FeatureQuery::from_body(body).is_some_and(is_missing) && cnxn.pending.is_empty()
         };
-        match OpCode::from_client(header.op, cnxn.dialect) {
+        match op {
             Some(OpCode::Ping) => self.on_ping(now, id.slot, xid),
             // Only a client with Keeper's features can send such a frame.
             Some(op) if frame.len() > settings.frame_bytes_max && op != OpCode::MultiRead => {

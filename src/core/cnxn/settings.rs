@@ -13,6 +13,8 @@ use crate::tree::watch::WatchUnit;
 pub const OUTPUT_BUDGET_BYTES_MIN: usize = 256 << 20;
 /// The least memory for input that is read in search of pings.
 pub const AHEAD_BUDGET_BYTES_MIN: usize = 64 << 20;
+/// The least memory for deferred work.
+pub const DEFERRED_BUDGET_BYTES_MIN: usize = 64 << 20;
 
 /// Settings of a shard. Its limits are those of the whole server:
 /// see [`Cnxns::share_budgets`](super::Cnxns::share_budgets).
@@ -45,6 +47,8 @@ pub struct Settings {
     pub output_bytes_max: usize,
     /// Memory for input that is read in search of pings. Beyond it, each connection reads only a little ahead.
     pub ahead_bytes_max: usize,
+    /// Memory for deferred work, such as unanswered requests and undelivered events. Beyond it, its producers wait.
+    pub deferred_bytes_max: usize,
     /// Memory for the shards' caches of child lists. Beyond it, the largest cache evicts lists.
     pub lists_bytes_max: usize,
     /// Memory for the server's history of changes, from which it replays events.
@@ -82,6 +86,7 @@ impl Default for Settings {
             watch_unit: WatchUnit::Count,
             output_bytes_max: OUTPUT_BUDGET_BYTES_MIN,
             ahead_bytes_max: AHEAD_BUDGET_BYTES_MIN,
+            deferred_bytes_max: DEFERRED_BUDGET_BYTES_MIN,
             lists_bytes_max: list_cache::CACHE_BYTES_MAX,
             history_bytes_max: HISTORY_BYTES_MIN,
             watch_replay: true,

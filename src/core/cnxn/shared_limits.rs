@@ -6,12 +6,14 @@
 //! | large requests | when the length of one is known | its connection is closed |
 //! | watches | after each read | the connection with the most is closed |
 //! | unsent output | when a socket is full | backpressure, then [closed connections](super::output) |
-//! | input that is read ahead | as it is read | each connection reads less far |
+//! | deferred work | when it arises | [its producers wait](super::deferred_memory) |
+//! | input that is read ahead behind a rate limit | as it is read | each connection reads less far |
 //! | cached lists of children | at each tick | the largest cache evicts lists |
 
 use super::Cnxns;
 use super::budget::{Budgets, ChunkSize, Share, Wakeups};
 use super::close_reason::CloseReason;
+use super::deferred_memory::DeferredMemory;
 use super::request_limit::{REQUEST_CHUNK, RequestLimit};
 use super::settings::Settings;
 use super::state::Cnxn;
@@ -42,6 +44,7 @@ pub(super) struct SharedLimits {
     pub(super) unsent_output: Share,
     /// The sum of `counted_output` of all connections.
     pub(super) unsent_bytes: usize,
+    pub(super) deferred: DeferredMemory,
     pub(super) read_ahead: Share,
     cached_lists: Share,
     wakeups: Wakeups,
@@ -70,6 +73,11 @@ impl SharedLimits {
             added_at_measurement: 0,
             unsent_output: share(&budgets.unsent_output, settings.output_bytes_max, ChunkSize::MEMORY),
             unsent_bytes: 0,
+            deferred: DeferredMemory::new(share(
+                &budgets.deferred_work,
+                settings.deferred_bytes_max,
+                ChunkSize::MEMORY,
+            )),
             read_ahead: share(&budgets.read_ahead, settings.ahead_bytes_max, ChunkSize::MEMORY),
             cached_lists: share(&budgets.cached_lists, settings.lists_bytes_max, ChunkSize::MEMORY),
             wakeups,
@@ -106,10 +114,11 @@ impl SharedLimits {
         self.large_requests.limit().saturating_sub(self.large_requests.total(used))
     }
 
-    /// The connection ends. [`Cnxns::balance`] must follow.
+    /// The connection ends, and still has its requests. [`Cnxns::balance`] must follow.
     pub(super) fn forget(&mut self, cnxn: &mut Cnxn) {
         self.begin_granted_turn(0, cnxn);
         self.unsent_bytes -= cnxn.counted_output;
+        self.deferred.forget(cnxn);
     }
 
     /// The limits at which connections wait.
@@ -164,6 +173,7 @@ impl Cnxns {
         if limits.watches.held() > 0 {
             self.count_watches();
         }
+        self.count_deferred();
     }
 
     /// Returns what the shard does not use, and checks the limits on memory besides that on output.
@@ -186,6 +196,7 @@ impl Cnxns {
         }
         self.close_largest_watchers();
         self.evict_lists();
+        self.tick_deferred();
         self.balance();
     }
 

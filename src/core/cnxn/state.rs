@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use super::close_reason::CloseReason;
 use super::counters::{Counters, Summary};
 use super::long_reply::LongReply;
 use super::rate_limits::Charge;
+use super::restoring::Restoring;
 use super::wait::Wait;
 use crate::auth::digest_md5::Challenge;
 use crate::proto::client::Id;
@@ -20,6 +21,9 @@ use crate::request::keeper::KeeperReplyFormat;
 use crate::request::read::ReadLimit;
 use crate::request::reply;
 use crate::types::{self, CnxnId, Instant, SessionId, Zxid};
+
+/// The memory of an unanswered request besides its bytes: its entry, what is precomputed, and its result.
+const PENDING_BYTES: usize = 256;
 
 pub(super) struct Cnxn {
     pub(super) id: CnxnId,
@@ -66,12 +70,21 @@ pub(super) struct Cnxn {
     pub(super) awaits_turn: bool,
     /// Number of events that wait for this turn.
     pub(super) deferred_events: u8,
+    /// The length of all events that have waited for it.
+    pub(super) deferred_event_bytes: usize,
     /// It has got its events with lower numbers in the shard's queue: see `events.rs`.
     pub(super) next_event: u64,
     /// The estimated work of the large read that waits for a turn: see `long_work.rs`.
     pub(super) large_read_units: usize,
-    /// Whether that turn has come.
-    pub(super) has_turn: bool,
+    /// The length of the request that waits for memory.
+    pub(super) long_request_bytes: usize,
+    /// The queue that the first request in the buffer has passed.
+    pub(super) grant: Grant,
+    /// Its place in the queue of jobs.
+    pub(super) job_ticket: Option<JobTicket>,
+    pub(super) restoring: Option<Restoring>,
+    /// What it counts in the budget for deferred work, besides its requests and events.
+    pub(super) charged: ChargedBytes,
     /// Its place in the queue of `globalOutstandingLimit`, and in that of the throttle.
     pub(super) queue_places: [QueuePlace; 2],
     /// Its unsent output, as far as that counts in the server's budget.
@@ -101,6 +114,32 @@ pub(super) struct Cnxn {
     pub(super) secured: bool,
     /// The last limit that a read has exceeded. It is logged only once.
     exceeded: Option<ReadLimit>,
+}
+
+/// A place in the order in which jobs have arrived.
+pub(super) type JobTicket = u64;
+
+/// What a connection adds to its shard's sums of deferred work.
+#[derive(Default)]
+pub(super) struct ChargedBytes {
+    pub(super) input: usize,
+    /// Whether only the client can make that input go away.
+    pub(super) is_stalled: bool,
+    pub(super) jobs: usize,
+    /// Alive while any long writes of the connection are in memory.
+    pub(super) writes: Weak<()>,
+}
+
+/// The queues that a request may have to pass, in that order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Grant {
+    None,
+    /// It may be read to its end.
+    Memory,
+    /// The turn has room for it.
+    Turn,
+    /// It is among the first jobs.
+    Job,
 }
 
 /// The pings of a connection that have arrived, and have not reached their place in the order of replies.
@@ -212,6 +251,8 @@ pub(super) enum Pending {
         op: OpCode,
         /// Size of a large request, otherwise 0. The same below.
         large: u32,
+        /// The memory of the request on its way to the log.
+        bytes: u32,
         since: Instant,
         /// Set if the answer is not in Apache's form.
         form: Option<Box<KeeperReplyFormat>>,
@@ -258,6 +299,18 @@ impl Pending {
             Pending::Write { large, .. } | Pending::Read { large, .. } | Pending::Sync { large, .. } => *large as usize,
             Pending::Ping { .. } | Pending::Refused { .. } | Pending::Unknown { .. } => 0,
         }
+    }
+
+    /// The memory of the request, and of its reply if it is a read.
+    #[inline(always)]
+    pub(super) fn memory_bytes(&self) -> usize {
+        PENDING_BYTES
+            + match self {
+                Pending::Write { bytes, .. } => *bytes as usize,
+                Pending::Read { body, reply_bytes, .. } => body.len() + reply_bytes,
+                Pending::Sync { body, .. } => body.len(),
+                Pending::Ping { .. } | Pending::Refused { .. } | Pending::Unknown { .. } => 0,
+            }
     }
 
     /// Estimated size of the reply, if the request is a read.
@@ -324,9 +377,14 @@ impl Cnxn {
             output_read_at: now,
             awaits_turn: false,
             deferred_events: 0,
+            deferred_event_bytes: 0,
             next_event: 0,
             large_read_units: 0,
-            has_turn: false,
+            long_request_bytes: 0,
+            grant: Grant::None,
+            job_ticket: None,
+            restoring: None,
+            charged: ChargedBytes::default(),
             queue_places: [QueuePlace::None; 2],
             counted_output: 0,
             throttled_since: None,
@@ -425,6 +483,22 @@ impl Cnxn {
     /// Number of bytes that the driver has not taken.
     pub(super) fn queued(&self) -> usize {
         self.spilled_bytes + self.out.len()
+    }
+
+    /// Adds output in front of the rest of the first long reply.
+    pub(super) fn insert_before_long_replies(&mut self, bytes: Vec<u8>) {
+        let added = bytes.len();
+        if self.out.is_empty() {
+            self.out = bytes;
+        } else {
+            let behind = self.out.split_off(self.long_replies[0].at);
+            self.out.extend_from_slice(&bytes);
+            self.out.extend_from_slice(&behind);
+        }
+        self.out_largest = self.out_largest.max(added);
+        for reply in &mut self.long_replies {
+            reply.at += added;
+        }
     }
 
     pub(super) fn put_frame(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {

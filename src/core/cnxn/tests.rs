@@ -7,9 +7,9 @@ use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX};
 use super::flow::SHARE_REQUESTS;
+use super::long_reply::LISTED_AT_ONCE_MAX;
 use super::output::{OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
 use super::queues::{PINNING_WRITES_MAX, QueuedTotals};
-use super::reads::LISTED_AT_ONCE_MAX;
 use super::requests::FRAMES_PER_TURN_MAX;
 use super::writes::SINGLE_WRITES_MIN;
 use super::*;
@@ -31,6 +31,7 @@ use crate::types::{WallMs, Zxid};
 use crate::work::{self, cost};
 
 mod ended_jobs;
+mod herds;
 mod large_reads;
 mod leases;
 mod liveness;
@@ -108,7 +109,9 @@ impl World {
     /// The shard handles its input, and the pipeline the shard's requests. Nothing is committed.
     fn look(&mut self) {
         self.look_once();
-        while !self.cnxns.flow.for_turn.is_empty() {
+        while self.cnxns.has_runnable_reads()
+            && self.cnxns.slots.iter().any(|it| matches!(it.wait, Some(Wait::Job | Wait::Turn)))
+        {
             self.cnxns.run_deferred();
             self.look_once();
         }
@@ -625,7 +628,7 @@ fn many_watchers_send_their_events_together_and_never_fall_far_behind() {
     write(&mut world, 100..100 + EVENTS_DEFERRED_MAX);
     assert_eq!(sends(&mut world), 0);
     write(&mut world, 10..11);
-    assert_eq!((sends(&mut world), world.cnxns.deferred_sends.len()), (CROWD, CROWD));
+    assert_eq!((sends(&mut world), world.cnxns.slots.iter().filter(|it| it.awaits_turn).count()), (CROWD, CROWD));
 }
 
 #[test]
@@ -1035,7 +1038,7 @@ fn closing_a_session_waits_for_a_long_list() {
     world.request(lister, 3, OpCode::CloseSession, |_| {});
     world.settle();
     let mut none = BytesMut::new();
-    while world.cnxns.has_long_replies() {
+    while world.cnxns.has_runnable_reads() {
         assert_eq!(world.cnxns.received(world.now, lister, &mut none), Progress::Paused);
         // However long it takes.
         world.pass(OUTPUT_STUCK_MS);

@@ -5,6 +5,7 @@
 //! | whether the server reads on, and looks for pings | `Cnxns::pause` |
 //! | whether the session is touched | `liveness::is_excused` |
 //! | when the connection times out | `liveness::timeout` |
+//! | how its input counts in the memory for deferred work | `DeferredMemory::recount_input` |
 //! | what wakes the connection | `FlowControl::set_wait`, `FlowControl::tick`, `Cnxns::find_room` |
 
 /// What a connection waits for. If there are several reasons, the first one counts.
@@ -32,8 +33,12 @@ pub enum Wait {
     Leader,
     /// A version of the tree that a client of another shard may have seen.
     Tree,
+    /// The turn of its long read in the queue of jobs.
+    Job,
     /// A turn of the shard that has room for its large read.
     Turn,
+    /// Memory for the rest of its long request.
+    Memory,
     /// Its turn in the request throttle.
     Throttle,
     /// Only the commit of its requests. The server takes further ones.

@@ -12,6 +12,7 @@ use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
 use crate::request::keeper::KeeperReplyFormat;
 use crate::request::messages::OrderingRequest;
+use crate::request::precompute;
 use crate::request::writes::{Writer, Writes};
 use crate::types::{CnxnId, Instant};
 
@@ -53,7 +54,8 @@ impl Cnxns {
                 cnxn.consumed(now, request.frame_bytes());
             }
             let large = if length > settings.large_request_bytes { length as u32 } else { 0 };
-            flow.queued.add(cnxn, Pending::Write { xid, op, large, since: now, form: None, charge: None });
+            let bytes = precompute::memory_bytes(op, length) as u32;
+            flow.queued.add(cnxn, Pending::Write { xid, op, large, bytes, since: now, form: None, charge: None });
             if op.is_write() {
                 counters.namespaces.write(op, body, |path| tree.get(path).is_some());
             }
@@ -68,10 +70,11 @@ impl Cnxns {
         cnxn.single_writes = if is_alone { cnxn.single_writes.saturating_add(1) } else { 0 };
         let session = cnxn.session().expect("only connections with a session send requests");
         let writer = Writer { cnxn: id, session, ids: Arc::clone(&cnxn.ids), dialect };
-        let mut writes = Writes::new(writer, bytes.split_to(taken).freeze(), count);
+        let mut writes = Writes::new(writer, cnxn.track_writes(bytes.split_to(taken)), count);
         writes.capture = capture;
         writes.is_single = cnxn.single_writes >= SINGLE_WRITES_MIN;
-        if self.admission.orders_writes() {
+        // While memory is short, writes wait undecoded.
+        if self.admission.orders_writes() && !flow.holds_long_requests {
             writes.precompute();
         }
         if dialect == Dialect::Keeper || self.recorder.audit.is_some() {

@@ -193,6 +193,12 @@ impl ListCache {
     }
 }
 
+impl ListKey {
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+}
+
 impl ListVersion {
     /// `None` if `pzxid` is later than the tree, as after a fuzzy snapshot of Apache, because it then stays the same at
     /// a deletion.

@@ -7,8 +7,10 @@
 
 use std::sync::Arc;
 
+use super::list_cache::{ListCache, ListKey};
 use super::pages::{AgeIndex, Page, Pager};
 use super::prepare::Rules;
+use super::recent_changes::SharedRecent;
 use crate::jute::Write as _;
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, Stat, perms};
@@ -25,6 +27,9 @@ pub const REPLY_BYTES_MAX: usize = 2047 << 20;
 const LAST_PAGE: i32 = -1;
 /// The `Stat`s of a list are copied into the reply in pieces of this length.
 const STATS_PIECE_BYTES: usize = 64 << 10;
+
+/// The memory of a child while the list is sorted, in a vector that grows by doubling.
+const SORTED_CHILD_BYTES: usize = 16;
 
 /// What a list contains.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -44,6 +49,9 @@ impl ListFormat {
         Ok(Some(match op {
             ReadOp::GetChildren { path, watch, with_stat } => {
                 (path, *watch, ListFormat::Names { with_stat: *with_stat })
+            }
+            ReadOp::ListChildren { path, watch, kind: ListRequestType::All, details: None } => {
+                (path, *watch, ListFormat::Names { with_stat: true })
             }
             ReadOp::ListChildren { path, watch, kind, details } => {
                 (path, *watch, ListFormat::Detailed { kind: *kind, details: *details })
@@ -72,6 +80,7 @@ pub struct List {
     data: Vec<u32>,
     /// Set for a page.
     pager: Option<Pager>,
+    has_begun: bool,
 }
 
 /// The end of a list with details: the `Stat` and the data of each child.
@@ -84,6 +93,11 @@ pub struct ListData {
 }
 
 impl ListData {
+    /// An estimate of its memory.
+    pub fn memory_bytes(&self) -> usize {
+        self.stats.capacity() + SORTED_CHILD_BYTES * self.children.parent().child_count()
+    }
+
     /// Appends the next `Stat`s, or the data of the next child. Returns false if nothing is left.
     pub fn put_next(&mut self, out: &mut Vec<u8>) -> bool {
         if let Some(piece) = self.stats[self.appended..].chunks(STATS_PIECE_BYTES).next() {
@@ -108,11 +122,45 @@ impl List {
         let stats_bytes = if has_stats { Stat::LEN * children.parent().child_count() + size_of::<i32>() } else { 0 };
         let stats = Vec::with_capacity(stats_bytes);
         let data = Vec::new();
-        List { children, form, out, count_at, count: 0, stats, data, pager }
+        List { children, form, out, count_at, count: 0, stats, data, pager, has_begun: false }
+    }
+
+    /// Before the first step, takes what the cache has of this list: all its names, or the index for a page. Returns
+    /// whether the list is complete.
+    pub fn reuse_cached(
+        &mut self,
+        key: &ListKey,
+        cache: &mut ListCache,
+        recent: &SharedRecent,
+        budget: &mut WorkBudget,
+    ) -> bool {
+        if self.has_begun {
+            return false;
+        }
+        if let Some(index) = cache.age_index(key) {
+            self.reuse_index(index);
+        }
+        let parent = self.children.parent();
+        if matches!(self.form, ListFormat::Names { .. })
+            && let Some(names) = cache.get(key.path(), parent, self.children.zxid(), recent)
+        {
+            budget.spend(names.len() / cost::BYTES_PER_UNIT);
+            self.out.reserve(names.len() + Stat::LEN);
+            self.out.put_raw(names);
+            self.count = parent.child_count() as i32;
+            return true;
+        }
+        false
+    }
+
+    /// An estimate of its memory.
+    pub fn memory_bytes(&self) -> usize {
+        let sorted = if self.has_begun { SORTED_CHILD_BYTES * self.children.parent().child_count() } else { 0 };
+        sorted + self.out.capacity() + self.stats.capacity() + size_of::<u32>() * self.data.capacity()
     }
 
     /// For a page: see [`Pager::reuse`].
-    pub fn reuse_index(&mut self, index: Arc<AgeIndex>) {
+    fn reuse_index(&mut self, index: Arc<AgeIndex>) {
         if let Some(pager) = &mut self.pager {
             pager.reuse(index, &self.children);
         }
@@ -126,6 +174,7 @@ impl List {
     /// Continues the list while the budget lasts. Returns whether it is complete. Errors: the client may not read a
     /// child whose details it wants.
     pub fn step(&mut self, budget: &mut WorkBudget, ids: &[Id], rules: &Rules) -> Result<bool, ErrorCode> {
+        self.has_begun = true;
         let List { children, form, out, count, stats, data, pager, .. } = self;
         if let Some(pager) = pager {
             return Ok(pager.step(children, (out, count), rules, budget));

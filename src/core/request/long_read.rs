@@ -4,7 +4,7 @@
 //! as the client reads. A frame begins with its length, so a first pass builds the same bytes only to count them. Both
 //! passes read one version of the tree.
 
-use super::list_cache::ListCache;
+use super::list_cache::{ListCache, ListKey};
 use super::lists::{List, ListData, ListFormat};
 use super::prepare::Rules;
 use super::read::{self, MULTI_READ_CHILDREN_MAX, ReadLimit, Reader};
@@ -57,7 +57,8 @@ enum Pass {
 /// The progress within one part.
 enum PartProgress {
     None,
-    List(OpCode, Box<List>),
+    /// With a key, the names are cached.
+    List(OpCode, Box<List>, Option<ListKey>),
     Data(Box<ListData>),
 }
 
@@ -85,6 +86,17 @@ impl LongRead {
     /// The body of the request.
     pub fn body(&self) -> &[u8] {
         &self.body
+    }
+
+    /// An estimate of its memory.
+    pub fn memory_bytes(&self) -> usize {
+        let of_pass = if let Pass::Counting { kept, .. } = &self.pass { kept.capacity() } else { 0 };
+        let of_part = match &self.part {
+            PartProgress::None => 0,
+            PartProgress::List(_, list, _) => list.memory_bytes(),
+            PartProgress::Data(data) => data.memory_bytes(),
+        };
+        self.body.len() + of_pass + of_part
     }
 
     /// The limit because of which the request has failed.
@@ -138,21 +150,25 @@ impl LongRead {
         while out.len() < end && !budget.is_spent() {
             let before = out.len();
             match std::mem::replace(&mut self.part, PartProgress::None) {
-                PartProgress::List(code, mut list) => match list.step(budget, &self.ids, &self.rules) {
-                    Ok(false) => {
-                        self.part = PartProgress::List(code, list);
-                        break;
+                PartProgress::List(code, mut list, key) => {
+                    if key.as_ref().is_some_and(|key| list.reuse_cached(key, shard.lists, shard.recent, budget)) {
+                        self.put_list(code, *list, out);
+                        continue;
                     }
-                    Ok(true) => {
-                        if self.is_multi() {
-                            MultiHeader { op: code as i32, done: false, err: 0 }.encode(out);
+                    match list.step(budget, &self.ids, &self.rules) {
+                        Ok(false) => {
+                            self.part = PartProgress::List(code, list, key);
+                            break;
                         }
-                        let (names, _, data) = list.finish_without_data();
-                        out.put_raw(&names);
-                        self.part = PartProgress::Data(Box::new(data));
+                        Ok(true) => {
+                            let names_at = self.put_list(code, *list, out);
+                            if let Some(key) = key {
+                                shard.lists.insert(key, &out[names_at..]);
+                            }
+                        }
+                        Err(error) => self.fail_part(code, error, out)?,
                     }
-                    Err(error) => self.fail_part(code, error, out)?,
-                },
+                }
                 PartProgress::Data(mut data) => {
                     if data.put_next(out) {
                         self.part = PartProgress::Data(data);
@@ -170,6 +186,18 @@ impl LongRead {
             budget.spend(cost::VISIT + (out.len() - before) / cost::BYTES_PER_UNIT);
         }
         Ok(false)
+    }
+
+    /// Appends a complete list, and continues with the details of its children. Returns the place of its first name.
+    fn put_list(&mut self, code: OpCode, list: List, out: &mut Vec<u8>) -> usize {
+        if self.is_multi() {
+            MultiHeader { op: code as i32, done: false, err: 0 }.encode(out);
+        }
+        let names_at = out.len() + size_of::<i32>();
+        let (names, _, data) = list.finish_without_data();
+        out.put_raw(&names);
+        self.part = PartProgress::Data(Box::new(data));
+        names_at
     }
 
     /// Begins the next part if it is a list, and appends any other part as a whole. Returns false if none is left.
@@ -202,7 +230,11 @@ impl LongRead {
                     self.exceeded = Some(ReadLimit::Children);
                     return Err(ErrorCode::BadArguments);
                 }
-                self.part = PartProgress::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)));
+                let key = match form {
+                    ListFormat::Names { .. } => shard.lists.key(path, parent, self.tree.zxid(), parent.child_count()),
+                    ListFormat::Detailed { .. } | ListFormat::Page(_) => None,
+                };
+                self.part = PartProgress::List(code, Box::new(List::new(Vec::new(), parent.long_list(), form)), key);
             }
             Err(error) => self.fail_part(code, error, out)?,
         }

@@ -19,9 +19,16 @@ use crate::tree::{
     LookupHint, PREFETCH_BATCH, PartialDigest, PartialDigester, PathHash, PathHasher, Prefetch, QUOTA, path,
 };
 
-/// A longer multi is decoded again when it is ordered. Decoded, a multi can take seven times its bytes. This limit
-/// keeps that below the longest request, so that waiting multis take no more memory than other writes can.
+/// A longer multi is decoded again when it is ordered, so that it takes no more memory than the longest request.
 const DECODED_BYTES_MAX: usize = 128 << 10;
+/// With its decoded form, a request of many short parts takes so many times its length.
+pub const DECODED_FACTOR: usize = 8;
+
+/// The most memory that a write of this length takes while it waits to be ordered, on this server or on the leader.
+#[inline(always)]
+pub fn memory_bytes(op: OpCode, length: usize) -> usize {
+    if op == OpCode::Multi && length <= DECODED_BYTES_MAX { DECODED_FACTOR * length } else { length }
+}
 
 /// What is known about a write before it is ordered.
 #[derive(Clone, Debug)]

@@ -28,6 +28,8 @@ const MULTI_READ_WATCHES_MAX: usize = 100_000;
 pub(super) const MULTI_READ_CHILDREN_MAX: usize = 1 << 24;
 /// Average length of a name in a list, for reserving memory.
 const USUAL_NAME_BYTES: usize = 20;
+/// A multiRead whose reply is estimated to be shorter is no long read, unless it has very many parts.
+pub const LONG_REPLY_BYTES_MIN: usize = USUAL_NAME_BYTES * AT_ONCE_ZNODES_MAX;
 /// Usual length of a reply without its data: the header and a `Stat`.
 const HEAD_BYTES: usize = 88;
 
@@ -222,16 +224,7 @@ impl Reader<'_> {
         match op {
             ReadOp::Exists { path, watch } => self.exists(path, *watch, out)?,
             ReadOp::GetData { path, watch } => self.get_data(path, *watch, out)?,
-            ReadOp::GetChildren { path, watch, with_stat } => {
-                let node = readable(self.tree, path, self.ids, self.rules)?;
-                if *watch {
-                    self.watches.watch_children(path, self.slot);
-                }
-                self.put_children(path, node, out);
-                if *with_stat {
-                    node.stat().encode(out);
-                }
-            }
+            ReadOp::GetChildren { path, watch, with_stat } => self.get_children(path, *watch, *with_stat, out)?,
             ReadOp::ListChildren { .. } | ReadOp::GetChildrenPage(_) => self.list_children(op, out)?,
             ReadOp::GetAcl { path } => self.get_acl(path, out)?,
             ReadOp::Sync { path: Some(path) } => out.put_string(path),
@@ -302,9 +295,25 @@ impl Reader<'_> {
         Ok(())
     }
 
+    #[inline(always)]
+    fn get_children(&mut self, path: &str, watch: bool, with_stat: bool, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
+        let node = readable(self.tree, path, self.ids, self.rules)?;
+        if watch {
+            self.watches.watch_children(path, self.slot);
+        }
+        self.put_children(path, node, out);
+        if with_stat {
+            node.stat().encode(out);
+        }
+        Ok(())
+    }
+
     /// Appends a filtered or detailed list, or a page, in one step.
     fn list_children(&mut self, op: &ReadOp<'_>, out: &mut Vec<u8>) -> Result<(), ErrorCode> {
         let Some((path, watch, form)) = ListFormat::of(op)? else { unreachable!("these ask for lists") };
+        if let ListFormat::Names { with_stat } = form {
+            return self.get_children(path, watch, with_stat, out);
+        }
         let children = readable(self.tree, path, self.ids, self.rules)?.long_list();
         let mut list = List::new(std::mem::take(out), children, form);
         let result = loop {

@@ -143,6 +143,12 @@ fn encode_part(out: &mut Vec<u8>, part: &Outcome<'_>) {
     }
 }
 
+/// Replaces the zxid in the reply without a body with which `out` ends.
+pub fn replace_last_zxid(out: &mut [u8], zxid: Zxid) {
+    let end = out.len() - size_of::<i32>();
+    out[end - size_of::<i64>()..end].copy_from_slice(&zxid.0.to_be_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -134,6 +134,8 @@ struct Table {
     leaving: BTreeMap<Slot, Leaving>,
     /// The sum of their `path_bytes`.
     leaving_bytes: usize,
+    /// The number of watches in `spent` and `leaving`.
+    pending_removals: usize,
     /// Watches that were removed with their connections since the last batch.
     removed_at_once: usize,
 }
@@ -199,6 +201,12 @@ impl Watches {
     /// Whether removals are pending.
     pub fn has_pending_removals(&self) -> bool {
         self.data.has_pending_removals() || self.child.has_pending_removals()
+    }
+
+    /// An upper bound for the memory that the pending removals free.
+    #[inline]
+    pub fn pending_removal_bytes(&self) -> usize {
+        self.data.pending_removal_bytes() + self.child.pending_removal_bytes()
     }
 
     /// Continues pending removals, up to `max` watches. Returns slots that may be reused.
@@ -462,6 +470,11 @@ impl Table {
         !self.spent.is_empty() || !self.leaving.is_empty()
     }
 
+    #[inline]
+    fn pending_removal_bytes(&self) -> usize {
+        self.pending_removals * WATCH_BYTES + self.leaving_bytes
+    }
+
     /// Continues pending removals. `done` gets connections that are completely removed.
     fn remove_pending(&mut self, max: usize, done: &mut Vec<Slot>) {
         let mut left = max;
@@ -474,6 +487,7 @@ impl Table {
             spent.watchers.list(spent.next, left, &mut some);
             spent.next = some.last().map_or(spent.next, |last| last + 1);
             let is_complete = some.len() < left;
+            self.pending_removals -= some.len();
             left -= some.len();
             for slot in some {
                 self.forget(id, slot);
@@ -489,6 +503,7 @@ impl Table {
             let slot = *first.key();
             let some: Vec<EntryId> = first.get_mut().ids.by_ref().take(left).collect();
             let ended = some.len() < left;
+            self.pending_removals -= some.len();
             left -= some.len();
             if ended {
                 self.leaving_bytes -= first.remove().path_bytes;
@@ -551,6 +566,7 @@ impl Table {
             self.total -= ids.len() - spent;
             let path_bytes = ids.len() * PATH_BYTES + text_bytes + ids.len().min(self.shared) * SHARED_PATH_BYTES;
             self.leaving_bytes += path_bytes;
+            self.pending_removals += ids.len();
             self.leaving.insert(slot, Leaving { ids: ids.into_iter(), path_bytes });
             return;
         }
@@ -602,6 +618,7 @@ impl Table {
             let closed = self.leaving.keys().filter(|slot| watchers.contains(**slot)).count();
             self.total -= watchers.count() - closed;
             self.unlist(id);
+            self.pending_removals += watchers.count();
             self.spent.push_back(Spent { id, watchers, next: 0 });
             return;
         }

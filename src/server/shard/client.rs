@@ -695,7 +695,10 @@ impl ClientBuffers {
         has_read: bool,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<()>> {
-        let counts = shard.cnxns.borrow().request_counts(id);
+        let cnxns = shard.cnxns.borrow();
+        let counts = cnxns.request_counts(id);
+        let mut bytes_max = cnxns.read_bytes_max(frame_bytes - self.input.len());
+        drop(cnxns);
         ready!(self.pacer.poll_resume(counts, cx));
         let is_long = frame_bytes > SHORT_READ_BYTES;
         let (quota, ticket) = if is_long {
@@ -703,7 +706,9 @@ impl ClientBuffers {
         } else {
             (&shard.read_quota, &mut self.ticket)
         };
-        let bytes_max = if ticket.is_some() && !is_long { quota.first_read_bytes() } else { usize::MAX };
+        if ticket.is_some() && !is_long {
+            bytes_max = bytes_max.min(quota.first_read_bytes());
+        }
         if is_long || !has_read {
             ready!(quota.poll_acquire(ticket, cx));
         }
@@ -732,7 +737,7 @@ impl ClientBuffers {
                 }
                 self.sent = 0;
                 let close = shard.cnxns.borrow_mut().take_output(id, &mut self.output);
-                if shard.cnxns.borrow().has_long_replies() {
+                if shard.cnxns.borrow().has_runnable_reads() {
                     shard.deferred_work.notify();
                 }
                 if self.output.is_empty() {

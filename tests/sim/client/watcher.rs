@@ -9,7 +9,7 @@ use ringkeeper_core::proto::client::ReplyHeader;
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::Zxid;
 
-use super::XID_SET_WATCHES;
+use super::{XID_ADD_WATCH, XID_SET_WATCHES};
 use crate::world::{World, note};
 
 const PERSISTENT_RECURSIVE: i32 = 1;
@@ -34,7 +34,7 @@ impl World {
         (watcher.position, watcher.is_set) = (None, false);
         let seen = watcher.seen;
         if watcher.next.is_none() {
-            return self.client_sends(index, XID_SET_WATCHES, OpCode::AddWatch, |out| {
+            return self.client_sends(index, XID_ADD_WATCH, OpCode::AddWatch, |out| {
                 out.put_string("/");
                 out.put_int(PERSISTENT_RECURSIVE);
             });
@@ -67,9 +67,15 @@ impl World {
         Ok(())
     }
 
+    pub(super) fn watcher_is_restored(&mut self, index: usize) {
+        if let Some(watcher) = &mut self.clients[index].watcher {
+            watcher.is_set = true;
+        }
+    }
+
     pub(super) fn watcher_gets_reply(&mut self, index: usize, ReplyHeader { xid, zxid, .. }: ReplyHeader) {
         let Some(watcher) = &mut self.clients[index].watcher else { return };
-        watcher.is_set |= xid == XID_SET_WATCHES;
+        watcher.is_set |= xid == XID_ADD_WATCH;
         if !watcher.is_set || zxid <= Zxid::ZERO {
             return;
         }

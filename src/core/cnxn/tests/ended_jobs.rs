@@ -83,7 +83,7 @@ fn a_replay_whose_history_is_replaced_ends_without_a_reply() {
         }
     });
     world.look();
-    assert!(world.cnxns.has_long_replies());
+    assert!(world.cnxns.has_runnable_reads());
     *world.cnxns.recent.lock() = RecentChanges::new(world.cnxns.tree().zxid());
     let (xids, reason) = remaining_output(&mut world, watcher);
     assert!(xids.len() < changes && !xids.contains(&-8));

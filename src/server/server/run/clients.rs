@@ -1,7 +1,9 @@
 //! The settings and connections with which a client shard begins.
 
 use ringkeeper_core::auth::digest_md5::Seed;
-use ringkeeper_core::cnxn::{AHEAD_BUDGET_BYTES_MIN, Cnxns, OUTPUT_BUDGET_BYTES_MIN, Settings, auth};
+use ringkeeper_core::cnxn::{
+    AHEAD_BUDGET_BYTES_MIN, Cnxns, DEFERRED_BUDGET_BYTES_MIN, OUTPUT_BUDGET_BYTES_MIN, Settings, auth,
+};
 use ringkeeper_core::request::list_cache;
 use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Epoch;
@@ -18,6 +20,10 @@ const OUTPUT_FRACTION: usize = 8;
 const AHEAD_FRACTION: usize = 32;
 /// The same for the caches of child lists, of which each shard has its own.
 const LISTS_FRACTION: usize = 16;
+/// Deferred work may take this fraction of the memory, up to [`DEFERRED_BYTES_MAX`].
+const DEFERRED_FRACTION: usize = 8;
+/// More waiting work would add latency, and no throughput.
+const DEFERRED_BYTES_MAX: usize = 256 << 20;
 /// The history of changes may take this fraction of the memory, up to [`HISTORY_BYTES_MAX`].
 const HISTORY_FRACTION: usize = 32;
 /// About a million and a half changes.
@@ -45,6 +51,7 @@ pub(super) fn settings(config: &Config, shard: usize, nonce_seed: Seed) -> Setti
         watch_unit,
         output_bytes_max: (memory_bytes / OUTPUT_FRACTION).max(OUTPUT_BUDGET_BYTES_MIN),
         ahead_bytes_max: (memory_bytes / AHEAD_FRACTION).max(AHEAD_BUDGET_BYTES_MIN),
+        deferred_bytes_max: (memory_bytes / DEFERRED_FRACTION).clamp(DEFERRED_BUDGET_BYTES_MIN, DEFERRED_BYTES_MAX),
         lists_bytes_max: (memory_bytes / LISTS_FRACTION).max(list_cache::CACHE_BYTES_MAX),
         history_bytes_max: (memory_bytes / HISTORY_FRACTION).min(HISTORY_BYTES_MAX),
         watch_replay: config.watch_replay,

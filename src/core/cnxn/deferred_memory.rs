@@ -1,0 +1,253 @@
+//! The [budget](super::budget) for the memory of deferred work: all that the server has accepted, and not finished.
+//!
+//! | work | at the limit |
+//! | --- | --- |
+//! | input that is not decoded yet | long requests stay in the socket, and are read in order ([`Wait::Memory`]) |
+//! | unanswered requests | from half the limit on, connections get their replies first ([`Wait::Outstanding`]) |
+//! | [jobs](super::jobs) | one runs at a time |
+//! | events that wait for their turn to be sent | sends come first in each turn |
+//! | watches that have fired, or whose connection is closed | removals come first in each turn |
+//!
+//! A producer waits only while its own shard has more than a *reserve* of its kind of work. That work ends without the
+//! help of any client, and wakes the producer. So no kind of work can block another one, nor one shard another one.
+//!
+//! Short requests, pings, leases and commits never wait for this budget. Memory that only a client can release, by
+//! reading its replies or by staying within its rate limit, has [other limits](super::shared_limits).
+
+use std::sync::{Arc, Weak};
+
+use bytes::{Bytes, BytesMut};
+
+use super::Cnxns;
+use super::budget::Share;
+use super::state::{Cnxn, Grant, Pending};
+use super::wait::Wait;
+use crate::proto::frame::{self, Next};
+use crate::tree::watch::Slot;
+
+/// A longer request is read only if there is memory for it. The same holds for a further request of a connection.
+pub(super) const SHORT_REQUEST_BYTES: usize = 8 << 10;
+/// The reserves of all shards for one kind of work are this fraction of the limit.
+const RESERVE_FRACTION: usize = 8;
+/// Unanswered requests are counted again when they have grown by this much.
+const RECOUNT_BYTES: usize = 64 << 10;
+
+/// The memory of a shard's deferred work, in bytes.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub struct DeferredBytes {
+    /// Input that depends on its client: an incomplete request, or requests behind output that is not read.
+    pub stalled_input: usize,
+    /// Requests that wait for the server, in the input or behind it.
+    pub requests: usize,
+    pub jobs: usize,
+    pub events: usize,
+    pub watches: usize,
+}
+
+/// The bytes of writes, with a reference that their connection can watch.
+struct TrackedWrites {
+    frames: BytesMut,
+    _alive: Arc<()>,
+}
+
+impl AsRef<[u8]> for TrackedWrites {
+    fn as_ref(&self) -> &[u8] {
+        &self.frames
+    }
+}
+
+impl Cnxn {
+    /// Freezes writes for the ordering shard. They can outlive their connection, so long ones are tracked.
+    #[inline(always)]
+    pub(super) fn track_writes(&mut self, frames: BytesMut) -> Bytes {
+        if frames.len() <= SHORT_REQUEST_BYTES {
+            return frames.freeze();
+        }
+        let alive = self.charged.writes.upgrade().unwrap_or_default();
+        self.charged.writes = Arc::downgrade(&alive);
+        Bytes::from_owner(TrackedWrites { frames, _alive: alive })
+    }
+}
+
+/// One shard's part of the budget.
+pub(super) struct DeferredMemory {
+    share: Share,
+    /// So much of each kind of work the shard may have, however much the server has.
+    reserve: usize,
+    /// The result of the last count, and that of the whole server then.
+    counted: DeferredBytes,
+    total: usize,
+    /// The sums of all [`ChargedBytes`](super::state::ChargedBytes).
+    stalled_input: usize,
+    waiting_input: usize,
+    jobs: usize,
+    /// The size of unanswered requests at which they are counted again.
+    recount_at: usize,
+    /// The writes of closed connections, which count until they are freed: see [`Cnxn::track_writes`].
+    orphans: Vec<(Weak<()>, usize)>,
+    orphan_bytes: usize,
+}
+
+impl DeferredBytes {
+    pub fn sum(self) -> usize {
+        self.stalled_input + self.requests + self.jobs + self.events + self.watches
+    }
+}
+
+impl DeferredMemory {
+    pub(super) fn new(share: Share) -> DeferredMemory {
+        DeferredMemory {
+            reserve: share.fair_part() / RESERVE_FRACTION,
+            share,
+            counted: DeferredBytes::default(),
+            total: 0,
+            stalled_input: 0,
+            waiting_input: 0,
+            jobs: 0,
+            recount_at: 0,
+            orphans: Vec::new(),
+            orphan_bytes: 0,
+        }
+    }
+
+    pub(super) fn holds_jobs(&self) -> bool {
+        self.holds(self.counted.jobs)
+    }
+
+    pub(super) fn must_send_events(&self) -> bool {
+        self.holds(self.counted.events)
+    }
+
+    pub(super) fn must_remove_watches(&self) -> bool {
+        self.holds(self.counted.watches)
+    }
+
+    /// Whether the search for pings has used up its allowance, which is half as much again as the limit.
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.total > self.share.limit() + self.share.limit() / 2
+    }
+
+    /// Must follow each change of a connection's long replies.
+    pub(super) fn recount_jobs(&mut self, cnxn: &mut Cnxn) {
+        self.jobs -= cnxn.charged.jobs;
+        cnxn.charged.jobs = cnxn.long_replies.iter().map(|reply| reply.memory_bytes()).sum();
+        self.jobs += cnxn.charged.jobs;
+    }
+
+    /// The connection ends. Its requests must still be in its queue.
+    pub(super) fn forget(&mut self, cnxn: &mut Cnxn) {
+        self.recount_input(cnxn, 0);
+        self.jobs -= cnxn.charged.jobs;
+        if cnxn.charged.writes.strong_count() > 0 {
+            let bytes = cnxn.pending.iter().map(Pending::memory_bytes).sum();
+            self.orphans.push((cnxn.charged.writes.clone(), bytes));
+            self.orphan_bytes += bytes;
+        }
+    }
+
+    fn holds(&self, own_bytes: usize) -> bool {
+        self.total > self.share.limit() && own_bytes > self.reserve
+    }
+
+    fn recount_input(&mut self, cnxn: &mut Cnxn, bytes: usize) {
+        use Wait::*;
+        *self.input_sum(cnxn.charged.is_stalled) -= cnxn.charged.input;
+        let (bytes, is_stalled) = match cnxn.wait {
+            // These may last for hours.
+            Some(RateLimit | Throttle) => (0, true),
+            Some(Fence | Outstanding | Batch | Leader | Tree | Turn | Job) => (bytes, false),
+            None | Some(Command | Handshake | LongReply | Output | Login | Memory | Commit) => (bytes, true),
+        };
+        cnxn.charged.input = bytes;
+        cnxn.charged.is_stalled = is_stalled;
+        *self.input_sum(is_stalled) += bytes;
+    }
+
+    fn input_sum(&mut self, is_stalled: bool) -> &mut usize {
+        if is_stalled { &mut self.stalled_input } else { &mut self.waiting_input }
+    }
+}
+
+impl Cnxns {
+    /// The memory of this shard's deferred work.
+    pub fn deferred_bytes(&self) -> DeferredBytes {
+        let memory = &self.limits.deferred;
+        DeferredBytes {
+            stalled_input: memory.stalled_input,
+            requests: memory.waiting_input + self.flow.queued.memory_bytes() + memory.orphan_bytes,
+            jobs: memory.jobs,
+            events: self.events.memory_bytes(),
+            watches: self.watches.pending_removal_bytes(),
+        }
+    }
+
+    /// The most that a connection should read now, if it needs `missing` bytes to complete its next request.
+    #[inline]
+    pub fn read_bytes_max(&self, missing: usize) -> usize {
+        if self.flow.holds_long_requests { missing + SHORT_REQUEST_BYTES } else { usize::MAX }
+    }
+
+    /// Must follow the turn of a connection, which has left so many bytes in its input.
+    #[inline(always)]
+    pub(super) fn charge_input(&mut self, slot: Slot, bytes: usize) {
+        let cnxn = &mut self.slots[slot];
+        if bytes > 0 || cnxn.charged.input > 0 || self.flow.queued.memory_bytes() > self.limits.deferred.recount_at {
+            self.limits.deferred.recount_input(cnxn, bytes);
+            self.count_deferred();
+        }
+    }
+
+    /// Reports this shard's deferred work, and decides which producers wait.
+    #[inline(never)]
+    pub(super) fn count_deferred(&mut self) {
+        let counted = self.deferred_bytes();
+        let queued = self.flow.queued.memory_bytes();
+        let memory = &mut self.limits.deferred;
+        memory.share.update(counted.sum());
+        memory.counted = counted;
+        memory.total = memory.share.total(counted.sum());
+        memory.recount_at = queued + RECOUNT_BYTES;
+        // So clients with many requests at once leave room for those with one.
+        self.flow.holds_pipelines = memory.total > memory.share.limit() / 2 && queued > memory.reserve;
+        self.flow.holds_long_requests = memory.holds(counted.requests) || !self.flow.for_memory.is_empty();
+    }
+
+    /// Releases the writes of closed connections that are gone, and learns what the other shards use.
+    pub(super) fn tick_deferred(&mut self) {
+        let memory = &mut self.limits.deferred;
+        memory.orphans.retain(|(writes, _)| writes.strong_count() > 0);
+        memory.orphan_bytes = memory.orphans.iter().map(|(_, bytes)| bytes).sum();
+        memory.share.report(memory.counted.sum());
+    }
+
+    /// Whether [`Cnxns::admit_long_requests`] can do anything.
+    #[inline]
+    pub(super) fn may_admit_long_requests(&self) -> bool {
+        let memory = &self.limits.deferred;
+        !self.flow.for_memory.is_empty() && !memory.holds(memory.counted.requests)
+    }
+
+    /// Lets the next connections read the rest of their requests. One turn admits about half the shard's reserve.
+    pub(super) fn admit_long_requests(&mut self) {
+        if !self.may_admit_long_requests() {
+            return;
+        }
+        let mut admitted = 0;
+        while admitted <= self.limits.deferred.reserve / 2 {
+            let Some(slot) = self.flow.for_memory.wake(&mut self.slots).next() else { return };
+            let cnxn = &mut self.slots[slot];
+            cnxn.grant = Grant::Memory;
+            admitted += cnxn.long_request_bytes;
+            self.ready.push(slot);
+        }
+    }
+
+    /// The length of the request at the start of `bytes`, if it is long and incomplete.
+    #[inline(never)]
+    pub(super) fn incomplete_long_request(&self, cnxn: &Cnxn, bytes: &[u8]) -> Option<usize> {
+        match frame::peek(bytes, cnxn.dialect.frame_bytes_max(self.settings.frame_bytes_max)) {
+            Next::Need(length) if length > SHORT_REQUEST_BYTES => Some(length),
+            _ => None,
+        }
+    }
+}
