@@ -137,7 +137,13 @@ report_variables
 check_start "$@"
 prepare
 
-[ -z "$generated" ] || printf '%s\n' "$generated" >"$ZOO_CONF_DIR/zoo.cfg"
+if [ -n "$generated" ]; then
+    (
+        # Without secrets, the file stays readable for a health check that runs as another user.
+        if grep -qiE '(password|superDigest|consoleLogin)[[:space:]=:]' <<<"$generated"; then umask o=; fi
+        printf '%s\n' "$generated" >"$ZOO_CONF_DIR/zoo.cfg"
+    )
+fi
 # The mark stays if the container is stopped during `first_start`, which then runs again at the next start.
 pending=$data_dir/.first-start-pending
 if [ ! -e "$data_dir/myid" ]; then

@@ -6,6 +6,7 @@ pub mod counted;
 pub mod dns;
 pub mod generate;
 pub mod open_files;
+pub mod private_files;
 pub mod properties;
 pub mod quorum;
 pub mod release;

@@ -41,6 +41,7 @@ mod long_replies;
 mod long_turns;
 mod members;
 mod observers;
+mod private_files;
 mod programs;
 mod quorum_auth;
 mod quorums;

@@ -182,6 +182,13 @@ test_bitnami_sets_the_acls_with_an_unknown_client_user() {
     never_logs hunter
 }
 
+test_a_configuration_with_a_password_is_private() {
+    configured ZOO_CFG_EXTRA=snapCount=7 >/dev/null
+    expect 644 "$(stat -c %a "$root/conf/zoo.cfg")"
+    configured ZOO_CFG_EXTRA=ssl.keyStore.password=hunter2 >/dev/null
+    expect 640 "$(stat -c %a "$root/conf/zoo.cfg")"
+}
+
 test_confluent_keeps_its_volumes() {
     writes_orders "${confluent[@]}" ZOOKEEPER_CLIENT_PORT=2181
     compgen -G 'log/version-2/ringlog.*' >/dev/null || fail "the log is not on its volume"

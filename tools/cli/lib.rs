@@ -64,6 +64,7 @@ pub fn main(version_line: &'static str) -> ExitCode {
         return pods::main();
     }
     ringkeeper_common::generate::run_if_requested(definition::command);
+    ringkeeper_common::private_files::restrict_umask();
     match parse_arguments() {
         Ok(options) => run(&options),
         Err(exit) => exit,

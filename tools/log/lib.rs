@@ -18,7 +18,7 @@ use std::error::Error;
 use std::process::ExitCode;
 
 use options::{Command, DumpOptions, Options, StatsOptions};
-use ringkeeper_common::arguments;
+use ringkeeper_common::{arguments, private_files};
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::log::{apache_blocker, apache_log};
 use ringkeeper_tools::offline::{Verdict, shell_quoted};
@@ -26,6 +26,7 @@ use ringkeeper_tools::offline::{Verdict, shell_quoted};
 /// Runs the program.
 pub fn main() -> ExitCode {
     let mut options: Options = arguments::parse(|word| arguments::tip_for_path(word, "ringkeeper-log dump"));
+    private_files::restrict_umask();
     ringkeeper_tools::offline::finish("ringkeeper-log", run(&mut options))
 }
 

@@ -49,8 +49,8 @@ pub fn run(options: &RepairOptions) -> Result<Verdict, Box<dyn Error>> {
 fn write_repaired(options: &RepairOptions, output: &Path) -> Result<Verdict, Box<dyn Error>> {
     let cannot_copy = |error| format!("cannot copy {} to {}: {error}", options.path.display(), output.display());
     File::create_new(output).map_err(cannot_copy)?;
-    let copied = fs::copy(&options.path, output).map_err(|error| cannot_copy(error).into());
-    let repaired = copied.and_then(|_| repair(output, options, None, BackedUp::from([output.to_owned()])));
+    let copied = files::copy(&options.path, output).map_err(Box::from);
+    let repaired = copied.and_then(|()| repair(output, options, None, BackedUp::from([output.to_owned()])));
     if !matches!(repaired, Ok(Verdict::Fine)) {
         // The next attempt needs the name.
         let _ = fs::remove_file(output);
@@ -295,8 +295,8 @@ fn overwrite(
 ) -> Result<(), Box<dyn Error>> {
     if backed_up.insert(path.to_owned()) {
         let to = copy_name(path);
-        let copied = fs::copy(path, &to).and_then(|_| File::open(&to)?.sync_all());
-        copied.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
+        files::copy(path, &to)
+            .map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))?;
         sync_dir(files::parent(path))?;
         print_line(format_args!("Copied {} to {}", path.display(), to.display()));
     }

@@ -1,8 +1,8 @@
 //! `export`: a subtree of a past state, in the form for `ringkeeper-cli import`.
 
 use std::error::Error;
-use std::fs::File;
 
+use ringkeeper_common::private_files;
 use ringkeeper_storage::offline::subtree;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
@@ -23,7 +23,9 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
         return Err(format!("there is no znode {root} at {}, or it is an ephemeral", data_tree.tree().zxid()).into());
     }
     let mut out = match &options.output {
-        Some(path) => Out::to(Box::new(File::create(path).map_err(|error| format!("{}: {error}", path.display()))?)),
+        Some(path) => {
+            Out::to(Box::new(private_files::create(path).map_err(|error| format!("{}: {error}", path.display()))?))
+        }
         None => Out::stdout(),
     };
     let mut znodes = 0;

@@ -18,13 +18,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use options::{Command, Options};
-use ringkeeper_common::arguments;
+use ringkeeper_common::{arguments, private_files};
 use ringkeeper_tools::offline::Verdict;
 
 /// Runs the program.
 pub fn main() -> ExitCode {
     let options =
         arguments::parse_from(normalized_args(), |word| arguments::tip_for_path(word, "ringkeeper-snapshot verify"));
+    private_files::restrict_umask();
     ringkeeper_tools::offline::finish("ringkeeper-snapshot", run(&options))
 }
 

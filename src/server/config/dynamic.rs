@@ -75,7 +75,7 @@ impl DynamicFiles {
         // If zoo.cfg cannot be replaced, the next start at least knows the newest members from the other file.
         let pointed = self.save_current(view.current());
         match view.pending() {
-            Some(pending) => replace(&next, lines(pending, true).as_bytes()).and(pointed),
+            Some(pending) => self.write(&next, lines(pending, true).as_bytes()).and(pointed),
             None => pointed.and_then(|()| remove(&next)),
         }
     }
@@ -85,8 +85,13 @@ impl DynamicFiles {
             return Ok(());
         }
         let name = beside(&self.path, &format!(".dynamic.{:x}", current.version()));
-        replace(&name, lines(current, false).as_bytes())?;
+        self.write(&name, lines(current, false).as_bytes())?;
         self.point_to(&name, current)
+    }
+
+    /// A new file gets the permissions of zoo.cfg, because whoever reads that must read the members too.
+    fn write(&self, file: &Path, text: &[u8]) -> Result<(), PersistError> {
+        replace_like(file, text, if file.exists() { file } else { &self.path })
     }
 
     /// Makes zoo.cfg name the dynamic file, and removes lines that the dynamic file replaces.
@@ -161,6 +166,8 @@ fn replace_like(path: &Path, text: &[u8], like: &Path) -> Result<(), PersistErro
         return Ok(());
     }
     let temp = beside(path, ".tmp");
+    // One that a crash has left may be read-only.
+    let _ = fs::remove_file(&temp);
     let written = File::create(&temp).and_then(|mut file| {
         if let Some(permissions) = permissions(like) {
             file.set_permissions(permissions)?;
@@ -188,6 +195,8 @@ fn sync_parent(path: &Path) -> Result<(), PersistError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
     use ringkeeper_testkit::TempDir;
 
     use super::*;
@@ -260,6 +269,15 @@ mod tests {
             format!("dynamicConfigFile={}/zoo.cfg.dynamic.100000000\n", dir.path().canonicalize().unwrap().display());
         assert!(read("zoo.cfg").unwrap().ends_with(&named));
         assert!(!read("zoo.cfg").unwrap().contains("clientPort="), "this server's client port stands there, too");
+    }
+
+    #[test]
+    fn whoever_may_read_zoo_cfg_may_read_the_members() {
+        let dir = TempDir::new();
+        let path = dir.write("zoo.cfg", STATIC);
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o604)).unwrap();
+        DynamicFiles::new(&path, ServerId(1)).save(&QuorumView::new(members(1))).unwrap();
+        assert_eq!(fs::metadata(beside(&path, ".dynamic.1")).unwrap().permissions().mode() & 0o777, 0o604);
     }
 
     /// As for a container, where zoo.cfg is often a mount of its own.

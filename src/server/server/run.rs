@@ -16,6 +16,7 @@ use std::sync::atomic::{self, AtomicBool};
 use std::sync::{Arc, mpsc};
 
 use ringkeeper_common::open_files::raise_open_files_max;
+use ringkeeper_common::private_files;
 use ringkeeper_core::auth::digest_md5::Seed;
 use ringkeeper_core::auth::kerberos::Keytab;
 use ringkeeper_core::cnxn::{self, Settings};
@@ -245,6 +246,7 @@ fn prepare(config: &Config) -> Result<Prepared, RunError> {
     let monitor = Arc::new(Monitor::new(&config, plan.clients.len(), Arc::clone(&metrics)));
     config::create_data_dirs(&config).map_err(RunError::Start)?;
     let lock = lock(&config)?;
+    close_data(&config);
     if let Err(error) = config::note_log_dir(&config) {
         tracing::warn!("{error}. A start with another dataLogDir will not notice that the log is missing");
     }
@@ -362,19 +364,35 @@ pub enum StopReason {
 
 /// Locks the data directories for this process. The lock ends when the files are dropped.
 pub(super) fn lock(config: &Config) -> Result<Vec<File>, RunError> {
-    let mut dirs = vec![config.snapshot_dir(), config.log_dir()];
-    dirs.dedup_by(|log, snapshots| config::is_same_dir(log, snapshots));
     let lock_one = |dir: std::path::PathBuf| {
         let file = File::open(&dir)
             .map_err(|source| RunError::Storage(StorageError::Io { operation: "open", path: dir.clone(), source }))?;
         flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| RunError::Locked(dir))?;
         Ok(file)
     };
-    let locks = dirs.into_iter().map(lock_one).collect::<Result<_, _>>()?;
+    let locks = distinct_dirs(config).into_iter().map(lock_one).collect::<Result<_, _>>()?;
     match other_server::writing_to(&config.log_dir()) {
         Some((process, file)) => Err(RunError::OtherServer(process, file)),
         None => Ok(locks),
     }
+}
+
+/// Closes the data to other users: the files that exist, and all that this process will create. `dataDir` itself keeps
+/// its mode, because others need `myid` and the pid file.
+pub(super) fn close_data(config: &Config) {
+    private_files::restrict_umask();
+    for dir in distinct_dirs(config) {
+        if let Err(error) = private_files::close(&dir) {
+            let dir = dir.display();
+            tracing::warn!("Cannot close {dir} to other users: {error}. Make the server's user its owner");
+        }
+    }
+}
+
+fn distinct_dirs(config: &Config) -> Vec<std::path::PathBuf> {
+    let mut dirs = vec![config.snapshot_dir(), config.log_dir()];
+    dirs.dedup_by(|log, snapshots| config::is_same_dir(log, snapshots));
+    dirs
 }
 
 fn serve(

@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write as _};
 
+use ringkeeper_common::private_files;
 use ringkeeper_core::proto::client::Acl;
 use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_tools::counted::counted;
@@ -237,7 +238,8 @@ fn get(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
         match (file, data.as_deref().unwrap_or_default()) {
             ("-", exact) => print_bytes(exact),
             (_, exact) => {
-                std::fs::write(file, exact).map_err(|error| Failure::malformed(format!("{file}: {error}")))?
+                let written = private_files::create(file).and_then(|mut file| file.write_all(exact));
+                written.map_err(|error| Failure::malformed(format!("{file}: {error}")))?;
             }
         }
     } else if args.has("x") {

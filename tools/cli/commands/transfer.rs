@@ -8,6 +8,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use ringkeeper_common::private_files;
 use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_storage::offline::subtree;
 use ringkeeper_tools::counted::counted;
@@ -98,16 +99,16 @@ fn replaceable(file: &str) -> Option<PathBuf> {
     }
 }
 
-/// Writes the file under a temporary name, so that readers never see an incomplete one. It keeps the permissions of the
-/// old one.
+/// Writes the file under a temporary name, so that readers never see an incomplete one. The owner and the group
+/// keep their permissions.
 fn replace<T>(target: &Path, write: impl FnOnce(&mut BufWriter<File>) -> Result<T, Failure>) -> Result<T, Failure> {
     let mut unfinished = target.as_os_str().to_owned();
     unfinished.push(".part");
     let name = target.to_string_lossy();
     let failed = io_failure(&name);
-    let written = File::create(&unfinished).map_err(&failed).and_then(|created| {
+    let written = private_files::create(&unfinished).map_err(&failed).and_then(|created| {
         if let Ok(before) = fs::metadata(target) {
-            created.set_permissions(before.permissions()).map_err(&failed)?;
+            created.set_permissions(private_files::closed_permissions(&before)).map_err(&failed)?;
         }
         let mut out = BufWriter::new(created);
         let result = write(&mut out)?;

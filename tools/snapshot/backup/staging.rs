@@ -4,11 +4,12 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use ringkeeper_common::private_files;
 use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
 use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::apache::convert::{ApacheLogsWriter, WrittenLog};
-use ringkeeper_storage::directory::COVERAGE;
+use ringkeeper_storage::directory::{APACHE_LOG, COVERAGE, SNAPSHOT};
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::fs::files;
 use ringkeeper_storage::log::apache_log;
@@ -42,6 +43,7 @@ impl Staging {
         let lock = fs::create_dir_all(output).and_then(|()| File::open(output)).map_err(failed)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| format!("{} is in use by another backup, or by a server", output.display()))?;
+        close_earlier_files(output);
         let staging = Staging { dir: output.join("copying"), logs: Vec::new(), is_new, _lock: lock };
         // A run that was killed leaves files behind.
         staging.clear()?;
@@ -212,5 +214,16 @@ fn origin_of<'a>(
         None
     } else {
         Some(&earlier.timeline)
+    }
+}
+
+/// Closes the files of earlier runs to other users. The directory keeps its mode, because it may have other uses.
+fn close_earlier_files(output: &Path) {
+    for entry in fs::read_dir(output).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        if [SNAPSHOT, APACHE_LOG].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            // The file may belong to another user, or its file system may have no modes.
+            let _ = private_files::close(&entry.path());
+        }
     }
 }

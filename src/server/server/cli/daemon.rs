@@ -10,6 +10,7 @@ use std::ffi::OsStr;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -257,7 +258,8 @@ fn is_log_in_use(log: &Path) -> bool {
 /// survives the end of the terminal. Its output is appended to the console log.
 fn spawn(paths: &ServerPaths<'_>) -> io::Result<Child> {
     paths.console_log.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let out = fs::File::options().create(true).append(true).open(&paths.console_log)?;
+    // Log lines can name protected znodes.
+    let out = fs::File::options().create(true).append(true).mode(0o660).open(&paths.console_log)?;
     // The server inherits the lock, for `is_log_in_use`. Some file systems have no locks.
     let _ = out.try_lock_shared();
     let program = paths.environment.program.as_os_str();

@@ -8,7 +8,8 @@ use crate::config::Config;
 use crate::config::running::ApacheProcess;
 use crate::server::run;
 
-/// Locks the data directories. Fails if a server runs there, or could not use the files that this user creates.
+/// Locks the data directories, and closes them to other users. Fails if a server runs there, or could not use the files
+/// that this user creates.
 pub(super) fn lock(config: &Config) -> Result<Vec<File>, Box<dyn Error>> {
     if let Some(apache) = ApacheProcess::all().iter().find(|apache| apache.uses(&config.path)) {
         return Err(format!("Apache's server already runs with this configuration, as process {}", apache.pid).into());
@@ -26,5 +27,7 @@ pub(super) fn lock(config: &Config) -> Result<Vec<File>, Box<dyn Error>> {
             );
         }
     }
-    Ok(run::lock(config).map_err(|error| error.to_string())?)
+    let locks = run::lock(config).map_err(|error| error.to_string())?;
+    run::close_data(config);
+    Ok(locks)
 }
