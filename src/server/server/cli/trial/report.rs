@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::super::data_needs::DataNeeds;
 use super::observer::Observation;
 use super::servers::Servers;
-use super::traffic::Traffic;
+use super::traffic::{LatencyCommand, Traffic};
 use crate::config::{Config, ConfigError, Loaded};
 
 /// The names of the fields are those of the JSON object.
@@ -45,7 +45,7 @@ struct Observed {
     data_bytes: Option<u64>,
     memory_bytes: u64,
     apache_memory_bytes: Option<u64>,
-    latency_command: Option<String>,
+    latency_command: Option<LatencyCommand>,
 }
 
 impl Report {
@@ -198,9 +198,17 @@ impl Observed {
             rows.insert(0, ("members", format!("version {}", versions.join(", "))));
         }
         let mut text: String = rows.iter().map(|(name, value)| format!("\n  {name:<14}{value}")).collect();
-        if let Some(command) = &self.latency_command {
-            let _ = write!(text, "\n\nA similar load, for a test ensemble:\n  {command}");
-        }
+        let _ = match &self.latency_command {
+            Some(LatencyCommand::BuiltIn(command)) => {
+                write!(text, "\n\nA similar load, for a test ensemble:\n  {command}")
+            }
+            Some(LatencyCommand::Replay(command)) => write!(
+                text,
+                "\n\nNo built-in load is like these writes. Send those in a member's dataDir to a test ensemble, with \
+                 --log if it has a dataLogDir:\n  {command}"
+            ),
+            None => Ok(()),
+        };
         text + "\n"
     }
 }
