@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
+use std::time::Duration;
 
 use ringkeeper_core::proto::ErrorCode;
 use ringkeeper_testkit::{Dir, Port, Server, children, create, get, isolated_command, program_path, repeat, wait_for};
@@ -111,6 +112,112 @@ fn thresholds_and_comparisons_set_the_exit_code() {
     assert!(latency(&format!("{compare} --max-regression 60"), 3).contains("new has no set p50"));
     std::fs::write(&second, "7").expect("it can be written");
     assert!(latency(&compare, 2).contains("expected the JSON object that --json writes"));
+}
+
+/// The server stops, Ctrl-C ends the measurement, and the server answers only after that.
+#[test]
+fn a_stall_at_the_end_counts_in_every_mode() {
+    const STALL: Duration = Duration::from_millis(200);
+    let (server, dir) = (Server::run(""), Dir::new());
+    let (address, json) = (server.address(), dir.path().join("run.json"));
+    let plain = ["set", "set --threads 2", "create", "get", "delete --keys 4000", "mixed", "multi --multi 2", "parts"];
+    let others = ["watch", "session", "resume", "lock", "queue", "discovery", "poll", "cache"];
+    for op in plain.into_iter().chain(others).chain(["set --sweep concurrency --steps 2"]) {
+        let keys = if op.contains("--keys") { "" } else { "--keys 4" };
+        let load = format!(
+            "--servers {address} --op {op} {keys} --connections 2 --outstanding 1 --size 10 --warmup 0 --duration 600 \
+             --json '{}'",
+            json.display()
+        );
+        repeat(&format!("a stall in the latencies of {op}"), || {
+            let prepared = received(&address) + if keys.is_empty() { 4100 } else { 100 };
+            let _ = std::fs::remove_file(&json);
+            let child = command(&load).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it can be run");
+            wait_for("the load", || (received(&address) > prepared).then_some(()));
+            server.freeze();
+            std::thread::sleep(STALL / 4);
+            kill_process(Pid::from_child(&child), Signal::INT).expect("it is our child");
+            std::thread::sleep(STALL);
+            server.thaw();
+            child.wait_with_output().expect("it is our child");
+            // On a busy machine, the stall may be before the measurement, or between two requests.
+            let results: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(&json).ok()?).unwrap();
+            let run = results.pointer("/steps/0").unwrap_or(&results);
+            let mut latencies = run["latency_us"].as_object().unwrap().values();
+            latencies.any(|latency| latency["max"].as_f64() >= Some(STALL.as_micros() as f64)).then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_sweep_finds_the_highest_rate_within_a_limit() {
+    let (server, dir) = (Server::run(""), Dir::new());
+    let json = dir.path().join("sweep.json");
+    let sweep = format!(
+        "--servers {} --sweep rate --connections 2 --keys 2 --warmup 0.05 --duration 0.2 --json '{}'",
+        server.address(),
+        json.display()
+    );
+    let said = repeat("a sweep without an empty step", || {
+        let Output { status, stdout, stderr } = output(&format!("{sweep} --steps 200 --max-latency p50=1us"));
+        (status.code() == Some(3)).then(|| String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+    });
+    for text in ["\n  50 /s ", "\n  100 /s ", "highest rate  none with p50=0.001ms", "no rate keeps p50=0.001ms"] {
+        assert!(said.contains(text), "{text} is not in {said}");
+    }
+
+    // A busy server may keep up with no rate.
+    let search = format!("{sweep} --op get --size 100000 --steps 8000 --max-latency p50=600s");
+    repeat("a rate that keeps the limit", || output(&search).status.success().then_some(()));
+    let results: serde_json::Value = serde_json::from_str(&read(&json)).unwrap();
+    let found = results["highest_rate"]["rate"].as_f64().unwrap();
+    let rates = results["steps"].as_array().unwrap().iter().map(|step| step["rate"].as_f64().unwrap());
+    let next = rates.skip_while(|rate| *rate != found).nth(1).expect("a higher rate has failed");
+    assert!(next > found && next <= found * 1.05, "{found} and {next}");
+}
+
+#[test]
+fn repetitions_have_a_median_a_spread_and_a_row_for_each_server() {
+    let (server, dir) = (Server::run(""), Dir::new());
+    let (address, before) = (server.address(), znodes(&server.address()));
+    let json = dir.path().join("run.json");
+    let load = format!(
+        "--servers {address},localhost:{} --connections 2 --keys 2 --repeat 3 --json '{}'",
+        server.port(),
+        json.display()
+    );
+    let compare = format!("compare '{0}' '{0}' --max-regression 0", json.display());
+    let said = latency(&format!("{load} --count 50"), 0);
+    let rows = [format!("\n    {address} "), format!("\n    localhost:{} ", server.port())];
+    for text in ["median of 3 runs", "    spread ", "      lowest ", "      highest ", &rows[0], &rows[1]] {
+        assert!(said.contains(text), "{text} is not in {said}");
+    }
+    let run: serde_json::Value = serde_json::from_str(&read(&json)).unwrap();
+    let p50 = |run: &serde_json::Value| run["latency_us"]["set"]["p50"].as_f64().unwrap();
+    let mut all: Vec<f64> = run["repetitions"].as_array().unwrap().iter().map(p50).collect();
+    all.sort_by(f64::total_cmp);
+    assert_eq!((all.len(), all[1]), (3, p50(&run)));
+    assert!(latency(&compare, 0).contains("+0.0%  within noise"));
+
+    let said = short_sweep(&format!("{load} --sweep concurrency --steps 1,2 --warmup 0 --duration 0.1"));
+    assert!(said.contains("highest of 3") && said.matches(&rows[1]).count() == 2, "{said}");
+    assert!(latency(&compare, 0).contains("2 x 1: set p99"));
+    assert_eq!(znodes(&address), before);
+}
+
+/// `latency-1` is from 0.7.0. `latency-2` has repetitions, rows for servers and the highest rate.
+#[test]
+fn the_results_of_every_release_are_compared_and_drawn() {
+    let dir = Dir::new();
+    for (name, row) in [("run", "  set p99.9 "), ("sweep", "  200 /s: set p99 ")] {
+        let file =
+            |version| ringkeeper_testkit::repository().join(format!("tests/golden/latency-{version}/{name}.json"));
+        let files = format!("'old={}' 'new={}'", file(1).display(), file(2).display());
+        let table = latency(&format!("compare {files}"), 0);
+        assert!(table.contains(row) && table.contains("median of 3 runs"), "{table}");
+        assert_eq!(table.contains("highest rate, p99="), name == "sweep", "{table}");
+        assert!(latency(&format!("plot {files} --out '{}'", dir.path().join(name).display()), 0).contains(".svg"));
+    }
 }
 
 #[test]
@@ -304,8 +411,17 @@ fn is_given_up_at_once(printed: &str) -> bool {
 
 /// The number of znodes, from `srvr`.
 pub fn znodes(address: &str) -> u64 {
+    count_in_srvr(address, "Node count: ")
+}
+
+/// The number of requests so far.
+fn received(address: &str) -> u64 {
+    count_in_srvr(address, "Received: ")
+}
+
+fn count_in_srvr(address: &str, label: &str) -> u64 {
     let answer = ringkeeper_testkit::ask(address, "srvr");
-    let count = answer.lines().find_map(|line| line.strip_prefix("Node count: "));
+    let count = answer.lines().find_map(|line| line.strip_prefix(label));
     count.and_then(|count| count.trim().parse().ok()).unwrap_or_else(|| panic!("no count in {answer}"))
 }
 

@@ -120,6 +120,38 @@ fn a_stall_counts_in_the_latency_of_all_due_requests() {
     assert!((1..100).contains(&slower_than(&closed, 0.9)), "{} were slow", slower_than(&closed, 0.9));
 }
 
+/// With one key, only one change is in flight during the stall. The others wait for it beyond the end.
+#[test]
+fn operations_that_are_overdue_at_the_end_count() {
+    let counts_all = |_| {
+        let outcome = run(Misbehaviour::Stalls, "--op watch --connections 2 --rate 1000 --warmup 0 --duration 0.6");
+        outcome.summary.latencies[Kind::Set as usize].len() == 600
+    };
+    // A busy machine may be too slow to catch up.
+    assert!((0..ATTEMPTS_MAX).any(counts_all));
+}
+
+#[test]
+fn each_server_has_a_row() {
+    let arguments = "--connections 2 --outstanding 1 --keys 10 --count 1201 --threads 2";
+    let rows_of = |servers: &str| {
+        let options = options(servers, arguments).load;
+        Run::new(&options, &load::run(&options).expect("the load is measured"))
+    };
+    let has_rows = |_| {
+        let servers = [Misbehaviour::Fair, Misbehaviour::Stalls, Misbehaviour::Fair];
+        let servers = servers.map(|misbehaviour| start(misbehaviour, 1024).to_string());
+        let rows = rows_of(&servers.join(",")).by_server;
+        assert!(rows.iter().map(|row| &row.server).eq(&servers), "{rows:?}");
+        let counts = rows.iter().map(|row| row.latency_us.as_ref().map(|latency| latency.count));
+        let has_stall = rows[1].latency_us.as_ref().is_some_and(|latency| latency.max >= STALL.as_micros() as f64);
+        counts.eq([Some(601), Some(600), None]) && has_stall
+    };
+    // On a busy machine, a late handshake moves a connection to another server.
+    assert!((0..ATTEMPTS_MAX).any(has_rows));
+    assert!(rows_of(&start(Misbehaviour::Fair, 1024).to_string()).by_server.is_empty());
+}
+
 #[test]
 fn a_sweep_goes_up_to_the_limit_of_the_server() {
     let sweep = |arguments: &str| {
@@ -308,6 +340,7 @@ fn incompatible_options_are_reported() {
     assert!(error("--op multi --keys 10").contains("--keys 320"));
     assert!(error("--op watch --connections 1").contains("--connections 2"));
     assert!(error("--op delete --sweep rate").contains("a sweep cannot have --op delete"));
+    assert!(error("--sweep concurrency --max-latency p99=1s").contains("use --sweep rate"));
     assert!(error("--op session --during true").contains("--during cannot have --op session"));
     assert!(error("--op watch --threads 2").contains("leave out --threads"));
     assert!(error("--json /no/such/run.json").contains("there is no directory /no/such"));

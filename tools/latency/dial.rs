@@ -18,7 +18,7 @@ use ringkeeper_tools::secured::socket::Socket;
 
 use crate::handshake::{Next, SessionHandshake, is_refusal};
 use crate::interrupt;
-use crate::options::Target;
+use crate::options::{Target, server_name};
 use crate::request::put_request;
 
 /// Most simultaneous handshakes. The listen backlog of a Java server is 50, and TCP retries further connections only
@@ -138,8 +138,7 @@ impl Server {
     }
 
     fn resolve(server: &address::Server, access: Access) -> Result<Server, String> {
-        let address::Server { host, port } = server;
-        let name = if host.contains(':') { format!("[{host}]:{port}") } else { server.to_string() };
+        let name = server_name(server);
         let addresses = server.resolve().map_err(|error| format!("{name}: {error}"))?;
         Ok(Server { name, addresses, answered: OnceLock::new(), access })
     }

@@ -80,7 +80,7 @@ pub struct EventLoop<R> {
     pub connections: Vec<Connection<R>>,
     /// The last reading of the clock.
     pub now_ns: u64,
-    /// From this time on, no operation may begin.
+    /// From this time on, no operation is due.
     pub end_ns: u64,
     /// Number of unanswered requests over all connections.
     pub outstanding: usize,
@@ -249,8 +249,9 @@ impl<R> EventLoop<R> {
             Ok(Dialled::NotYet) => {}
             Ok(dialled) => {
                 *sent_ns = now;
+                let server = link.server_index();
                 if let Some((kind, due_ns)) = load.on_dialled(self, i, dialled == Dialled::Resumed) {
-                    recorder.complete(kind, due_ns, now);
+                    recorder.complete(server, kind, due_ns, now);
                     recorder.batch(1, now);
                 }
                 self.flush(i);
@@ -274,6 +275,7 @@ impl<R> EventLoop<R> {
             let received @ 1.. = read? else { return Ok(()) };
             let connection = &mut self.connections[i];
             connection.heard_ns = now;
+            let server = connection.link.server_index();
             self.wire.received_bytes += received as u64;
             let inbox = mem::take(&mut self.inbox);
             let mut partial = mem::take(&mut connection.traffic.partial);
@@ -281,7 +283,7 @@ impl<R> EventLoop<R> {
             let mut operations = 0;
             let handled = each_frame(&mut partial, &inbox[..received], self.reply_bytes_max, |frame| {
                 if let Some((kind, due_ns)) = self.on_frame(load, i, frame)? {
-                    recorder.complete(kind, due_ns, now);
+                    recorder.complete(server, kind, due_ns, now);
                     completions += 1;
                     operations += usize::from(kind.is_operation());
                 }

@@ -4,7 +4,8 @@
 //! One thread drives all connections, to leave the other cores to the server. `event_loop` does the I/O, and `phase`
 //! decides when operations begin. Five workloads make the requests and check the replies: `worker` (single requests
 //! from templates), `pipeline` (requests on any path), `fanout`, `sessions` and `applications`. `load` runs everything
-//! from beginning to end. `replay` sends recorded writes instead, through `pipeline`.
+//! from beginning to end. `replay` sends recorded writes instead, through `pipeline`. `sweep` and `repetition` run a
+//! load several times.
 
 mod applications;
 #[cfg(test)]
@@ -34,6 +35,7 @@ mod plot;
 mod probe;
 mod progress;
 mod recorder;
+mod repetition;
 mod replay;
 mod report;
 mod request;
@@ -41,6 +43,7 @@ mod results;
 mod schedule;
 mod sessions;
 mod side_command;
+mod statistics;
 mod subtree;
 mod sweep;
 mod thresholds;
@@ -101,24 +104,36 @@ fn load(options: &mut LoadOptions) -> Result<ExitCode, Box<dyn Error>> {
     if let Some(root) = &options.reuse {
         options.keys = Some(parts::keys_of(root, options)?);
     }
-    let target = &options.target;
-    let reporting = &options.reporting;
-    match options.sweep {
-        Some(by) => finish(Results::Sweep(sweep::run(options, by)?), None, (target, reporting), &date),
+    benchmark((&options.target, &options.reporting), &date, || match options.sweep {
+        Some(by) => Ok((Results::Sweep(sweep::run(options, by)?), None)),
         None => {
             let outcome = load::run(options)?;
-            finish(Results::Run(Box::new(Run::new(options, &outcome))), Some(&outcome), (target, reporting), &date)
+            Ok((Results::Run(Box::new(Run::new(options, &outcome))), Some(outcome)))
         }
-    }
+    })
 }
 
 fn replay(options: &mut ReplayOptions) -> Result<ExitCode, Box<dyn Error>> {
     options.reporting.check()?;
     let date = begin(&mut options.target)?;
-    let (run, outcome) = replay::run(options)?;
-    let source_error = run.replay.as_ref().and_then(|replay| replay.source_error.clone());
-    let code = finish(Results::Run(Box::new(run)), Some(&outcome), (&options.target, &options.reporting), &date)?;
-    source_error.map_or(Ok(code), |error| Err(format!("the final state was not compared: {error}").into()))
+    benchmark((&options.target, &options.reporting), &date, || {
+        let (run, outcome) = replay::run(options)?;
+        Ok((Results::Run(Box::new(run)), Some(outcome)))
+    })
+}
+
+/// Runs a benchmark as often as `--repeat` says, and reports it. `once` also returns the outcome of a single run.
+fn benchmark(
+    (target, reporting): (&Target, &Reporting),
+    date: &str,
+    once: impl Fn() -> Result<(Results, Option<Outcome>), Box<dyn Error>>,
+) -> Result<ExitCode, Box<dyn Error>> {
+    let (first, outcome) = once()?;
+    let (results, ended) = repetition::complete(first, reporting.repeat, || Ok(once()?.0));
+    let source_error = results.source_error().map(|error| format!("the final state was not compared: {error}"));
+    let code = finish(results, outcome.as_ref(), (target, reporting), date)?;
+    ended?;
+    source_error.map_or(Ok(code), |error| Err(error.into()))
 }
 
 /// Prepares a benchmark. Returns its date.
@@ -161,13 +176,12 @@ fn finish(
             .and(write(reporting.timeseries.as_deref(), || report::timeseries(run)));
     }
     written?;
-    let is_clean = results.runs().iter().all(Run::is_clean);
+    let is_clean = results.is_clean();
     if let Err(error) = results.check_measured() {
         eprintln!("ringkeeper-latency: {error}");
         return Ok(ExitCode::from(if is_clean { EXIT_ERROR } else { EXIT_FAULTS }));
     }
-    let missed: Vec<String> = results.runs().iter().flat_map(|run| run.missed(&reporting.thresholds)).collect();
-    Ok(verdict(is_clean, &missed))
+    Ok(verdict(is_clean, &results.missed(&reporting.thresholds)))
 }
 
 fn compare(options: &CompareOptions) -> Result<ExitCode, Box<dyn Error>> {

@@ -121,6 +121,11 @@ impl Link {
         &self.servers[self.server].name
     }
 
+    /// The index of that server in the list.
+    pub fn server_index(&self) -> usize {
+        self.server
+    }
+
     /// The negotiated session timeout.
     pub fn timeout_ms(&self) -> u64 {
         self.timeout_ms

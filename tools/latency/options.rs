@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
-pub use self::shared::{Reporting, Target};
+pub use self::shared::{Reporting, Target, server_name};
 use crate::thresholds::Thresholds;
 
 /// Most keys of a load that lists them. Their names must fit into one frame.
@@ -36,8 +36,9 @@ Examples:
   ringkeeper-latency --servers 10.0.0.5:2181                write as fast as the server can
   ringkeeper-latency --op get --rate 1000 --duration 30     read 1000 times a second for 30 s
   ringkeeper-latency --servers zk1:2281 --ca ca.pem         connect by TLS
-  ringkeeper-latency --json run.json                        keep the results
   ringkeeper-latency --rate 1000 --max-latency p99=10ms     fail if the server is slower
+  ringkeeper-latency --sweep rate --max-latency p99=5ms     find the highest rate with that latency
+  ringkeeper-latency --repeat 5 --json run.json             keep the median and the spread of 5 runs
   ringkeeper-latency replay /backup --speed max             send the writes of a data directory
   ringkeeper-latency compare before.json run.json           show two results in one table
   ringkeeper-latency plot run.json --out pictures           draw them";
@@ -59,7 +60,7 @@ pub enum Command {
     /// Draw the results of --json, several of them in one picture
     #[command(after_help = "Example:\n  ringkeeper-latency plot before=a.json after=b.json --out comparison")]
     Plot(PlotOptions),
-    /// Show two results of --json in one table. Thresholds and the exit code apply to the second
+    /// Show two runs or two sweeps of --json in one table. Thresholds and the exit code apply to the second
     #[command(after_help = "Example:\n  ringkeeper-latency compare apache.json ringkeeper.json --max-regression 10")]
     Compare(CompareOptions),
 }
@@ -122,7 +123,7 @@ pub struct LoadOptions {
     pub threads: u32,
     /// Measure repeatedly with more and more load, until the server is saturated. Each step takes --warmup and
     /// --duration.
-    #[arg(long, value_enum, conflicts_with_all = ["rate", "count", "hgrm", "timeseries", "max_latency", "min_throughput"])]
+    #[arg(long, value_enum, conflicts_with_all = ["rate", "count", "hgrm", "timeseries", "min_throughput"])]
     pub sweep: Option<SweepBy>,
     /// With --sweep: the load of each step, in requests per second or in outstanding requests [default: chosen by the
     /// program].
@@ -130,7 +131,7 @@ pub struct LoadOptions {
     pub steps: Vec<f64>,
     /// A shell command to run in the middle of the benchmark, such as 'kill -9 123' for one of the servers. Lost
     /// connections then do not count as faults, and the table shows how long there were no replies.
-    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["sweep", "count"])]
+    #[arg(long, value_name = "COMMAND", conflicts_with_all = ["sweep", "count", "repeat"])]
     pub during: Option<String>,
     /// When to run that command, from the beginning of the benchmark [default: after a quarter of it].
     #[arg(long, value_name = "SECONDS", requires = "during", value_parser = not_negative)]
@@ -204,7 +205,8 @@ pub struct CompareOptions {
     /// The other file.
     #[arg(value_name = "[NAME=]SECOND")]
     pub second: String,
-    /// Exit with 3 if the throughput, a p50 or a p99 is worse by more than this.
+    /// Exit with 3 if the throughput, a p50 or a p99 is worse by more than this. For results of --repeat, the
+    /// difference must also exceed their noise.
     #[arg(long, value_name = "PERCENT", value_parser = not_negative)]
     pub max_regression: Option<f64>,
     #[command(flatten)]
@@ -359,6 +361,9 @@ impl LoadOptions {
         }
         if self.sweep.is_some() && !is_plain {
             return Err(format!("a sweep cannot have --op {op}: only set, create, get, mixed and multi"));
+        }
+        if self.sweep == Some(SweepBy::Concurrency) && !self.reporting.thresholds.max_latency.is_empty() {
+            return Err("--max-latency cannot be used with --sweep concurrency: use --sweep rate".to_owned());
         }
         if self.during.is_some() && !is_plain {
             return Err(format!("--during cannot have --op {op}: only set, create, get, mixed and multi"));

@@ -1,13 +1,14 @@
 //! Decides when the operations of a load begin, and when the load ends.
 //!
 //! A closed loop begins an operation whenever there is room. An open loop begins it when it is due. If there is no room
-//! then, the schedule stays as it is: the operation begins late, and its latency counts from when it was due.
+//! then, the schedule stays as it is: the operation begins late, and its latency counts from when it was due. That
+//! also holds at the end, so that a stall then delays as many operations as an earlier one.
 
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use crate::clock::{MS_NS, now_ns};
+use crate::clock::{MS_NS, SECOND_NS, now_ns};
 use crate::event_loop::{EventLoop, Workload};
 use crate::faults::Lost;
 use crate::live::Live;
@@ -20,6 +21,8 @@ use crate::schedule::{Backlog, Schedule};
 pub const START_DELAY_NS: u64 = MS_NS;
 /// With few slots, short waits for one are normal. Only operations that begin this late count as held back.
 const SLOT_WAIT_NS: u64 = 20 * MS_NS;
+/// After the end, overdue operations begin for this long, counted from the first that has room. Others are never sent.
+const CATCH_UP_NS: u64 = SECOND_NS;
 
 /// What limits the running operations.
 #[derive(Clone, Copy)]
@@ -106,7 +109,7 @@ impl Phase {
         room: Room,
         mut begin: impl FnMut(&mut W, &mut EventLoop<R>, u64) -> bool,
     ) -> Result<(), Lost> {
-        let Phase { recorder, schedule, backlog, left, .. } = self;
+        let Phase { recorder, schedule, backlog, left, drain_ns_max, .. } = self;
         let late_ns;
         (backlog.limit, late_ns) = match room {
             Room::Requests(limit) => (limit, 0),
@@ -114,12 +117,16 @@ impl Phase {
         };
         // Operations that were due up to this time had to wait for room.
         let mut held_until_ns = 0;
+        let mut give_up_ns = u64::MAX;
         loop {
             let now = io.now_ns;
             io.end_ns = recorder.tick(now, io.wire);
             let mut due_ns = schedule.as_ref().map_or(now, Schedule::next_due_ns);
             while due_ns <= now && due_ns < io.end_ns && *left > 0 && load.has_work() && begin(load, io, due_ns) {
                 *left -= 1;
+                if now >= io.end_ns {
+                    give_up_ns = give_up_ns.min(now + CATCH_UP_NS);
+                }
                 if let Some(schedule) = schedule {
                     recorder.sent(due_ns, now);
                     backlog.held_back += u64::from(due_ns <= held_until_ns && now - due_ns >= late_ns);
@@ -131,14 +138,19 @@ impl Phase {
             if *left == 0 || !load.has_work() {
                 return Ok(());
             }
-            if now >= io.end_ns {
+            let is_over = now >= io.end_ns;
+            give_up_ns = give_up_ns.min(io.end_ns.saturating_add(*drain_ns_max));
+            if is_over && due_ns >= io.end_ns {
+                return Ok(());
+            }
+            if now >= give_up_ns {
                 backlog.never_sent = schedule.as_ref().map_or(0, |schedule| schedule.left_before(io.end_ns).min(*left));
                 return Ok(());
             }
             if due_ns > now {
                 io.turn(load, recorder, due_ns.min(io.end_ns))?;
             } else {
-                io.turn(load, recorder, io.end_ns)?;
+                io.turn(load, recorder, if is_over { give_up_ns } else { io.end_ns })?;
                 held_until_ns = io.now_ns;
             }
         }

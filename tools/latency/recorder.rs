@@ -20,14 +20,15 @@ pub fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(LATENCY_LOW_NS, LATENCY_HIGH_NS, 3).expect("the bounds are valid")
 }
 
-/// Decides which completions count.
+/// Decides which completions count. Throughput counts those in the window. Latency also counts all later ones, because
+/// their operations were in flight at its end, and may be the slowest.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     /// The first instant of the window.
     pub from_ns: u64,
     /// The first instant after the window. `u64::MAX` means until the work is done.
     pub until_ns: u64,
-    /// Whether the due time decides (open loop), or the time of completion (closed loop).
+    /// Whether latencies count only if their operations were due after the warm-up, as in an open loop.
     pub by_due_time: bool,
 }
 
@@ -37,6 +38,8 @@ pub struct Recorder {
     /// Whether Ctrl-C closes the window.
     is_interruptible: bool,
     latencies: [Histogram<u64>; Kind::MEASURED],
+    /// See [`Summary`].
+    servers: Vec<ServerRecord>,
     /// How late requests were passed to the socket, compared with their due time. Empty in a closed loop.
     lag: Histogram<u64>,
     timeline: Timeline,
@@ -52,6 +55,14 @@ pub struct Recorder {
     server_pids: Vec<u32>,
     opened: Option<Mark>,
     closed: Option<Mark>,
+}
+
+/// What one server has answered.
+pub struct ServerRecord {
+    /// Number of operations completed in the window.
+    pub completed: u64,
+    /// Of all kinds together.
+    pub latency: Histogram<u64>,
 }
 
 /// A time without completions.
@@ -84,6 +95,8 @@ pub struct Wire {
 pub struct Summary {
     /// By the discriminant of [`Kind`].
     pub latencies: [Histogram<u64>; Kind::MEASURED],
+    /// In the order of `--servers`, up to the last one that has answered.
+    pub servers: Vec<ServerRecord>,
     /// See [`Recorder`].
     pub lag: Histogram<u64>,
     /// From the start of the window.
@@ -107,6 +120,7 @@ impl Recorder {
         Recorder {
             window,
             is_interruptible: true,
+            servers: Vec::new(),
             latencies: std::array::from_fn(|_| latency_histogram()),
             lag: latency_histogram(),
             timeline: Timeline::new(),
@@ -131,24 +145,26 @@ impl Recorder {
         Recorder { is_interruptible: false, ..Recorder::preparing(live) }
     }
 
-    /// Records an answer at `at_ns` to an operation that was due at `due_ns`. In a closed loop, that is when it was
-    /// sent.
-    pub fn complete(&mut self, kind: Kind, due_ns: u64, at_ns: u64) {
+    /// Records an answer at `at_ns`, from the server with this index, to an operation that was due at `due_ns`. In a
+    /// closed loop, that is when it was sent.
+    pub fn complete(&mut self, server: usize, kind: Kind, due_ns: u64, at_ns: u64) {
         let Window { from_ns, until_ns, by_due_time } = self.window;
         if at_ns < from_ns {
             return;
         }
-        let in_window = at_ns < until_ns;
-        if in_window {
+        let of_server = ServerRecord::at(&mut self.servers, server);
+        if at_ns < until_ns {
             self.completed += u64::from(kind.is_operation());
+            of_server.completed += u64::from(kind.is_operation());
             self.last_completion_ns = at_ns;
         }
-        if !(if by_due_time { due_ns >= from_ns && due_ns < until_ns } else { in_window }) {
+        if by_due_time && due_ns < from_ns {
             return;
         }
         let latency_ns = at_ns.saturating_sub(due_ns);
         if let Some(histogram) = self.latencies.get_mut(kind as usize) {
             histogram.saturating_record(latency_ns);
+            of_server.latency.saturating_record(latency_ns);
         }
         self.batch_max_ns = self.batch_max_ns.max(latency_ns);
         self.timeline.record(at_ns - from_ns, latency_ns);
@@ -179,7 +195,7 @@ impl Recorder {
     }
 
     /// Reads the counters when the window opens or closes. Must be called often. Returns the end of the window, after
-    /// which no operation may begin.
+    /// which no operation is due.
     pub fn tick(&mut self, now_ns: u64, wire: Wire) -> u64 {
         if self.is_interruptible && interrupt::is_requested() {
             self.window.until_ns = self.window.until_ns.min(now_ns);
@@ -206,6 +222,7 @@ impl Recorder {
     /// Adds up the records of the threads in one phase.
     pub fn summarize(recorders: Vec<Recorder>) -> Summary {
         let mut summary = Summary {
+            servers: Vec::new(),
             latencies: std::array::from_fn(|_| latency_histogram()),
             lag: latency_histogram(),
             timeline: Timeline::new(),
@@ -237,11 +254,26 @@ impl Recorder {
     }
 }
 
+impl ServerRecord {
+    /// The record with this index, which is added if necessary.
+    fn at(records: &mut Vec<ServerRecord>, index: usize) -> &mut ServerRecord {
+        while records.len() <= index {
+            records.push(ServerRecord { completed: 0, latency: latency_histogram() });
+        }
+        &mut records[index]
+    }
+}
+
 impl Summary {
     fn add(&mut self, recorder: Recorder) {
         self.window_ns = self.window_ns.max(recorder.window_ns());
         for (sum, one) in self.latencies.iter_mut().zip(&recorder.latencies) {
             *sum += one;
+        }
+        for (index, one) in recorder.servers.iter().enumerate() {
+            let sum = ServerRecord::at(&mut self.servers, index);
+            sum.completed += one.completed;
+            sum.latency += &one.latency;
         }
         self.lag += &recorder.lag;
         self.completed += recorder.completed;
@@ -273,20 +305,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_loop_counts_by_completion_and_an_open_one_by_due_time() {
-        for (by_due_time, recorded) in [(false, 2), (true, 2)] {
+    fn operations_in_flight_at_the_end_count_for_latency_but_not_for_throughput() {
+        for (by_due_time, recorded) in [(false, 3), (true, 2)] {
             let window = Window { from_ns: 1_000_000, until_ns: 2_000_000, by_due_time };
             let mut recorder = Recorder::new(window, Arc::default(), &[]);
-            recorder.complete(Kind::Set, 500_000, 900_000); // before the window
-            recorder.complete(Kind::Set, 900_000, 1_100_000); // due before, completed inside
-            recorder.complete(Kind::Set, 1_200_000, 1_300_000); // inside
-            recorder.complete(Kind::Set, 1_900_000, 2_100_000); // due inside, completed after
+            recorder.complete(0, Kind::Set, 500_000, 900_000); // before the window
+            recorder.complete(0, Kind::Set, 900_000, 1_100_000); // due before, completed inside
+            recorder.complete(0, Kind::Set, 1_200_000, 1_300_000); // inside
+            recorder.complete(0, Kind::Set, 1_900_000, 2_600_000); // due inside, completed after
             recorder.finish(Wire::default());
             let summary = Recorder::summarize(vec![recorder]);
             assert_eq!(summary.completed, 2);
             assert_eq!(summary.latencies[Kind::Set as usize].len(), recorded);
             let longest = summary.total().max();
-            assert!(longest.abs_diff(200_000) < 200, "{longest} ns");
+            assert!(longest.abs_diff(700_000) < 700, "{longest} ns");
         }
     }
 
@@ -297,7 +329,7 @@ mod tests {
             let live = Arc::<Live>::default();
             let mut threads = [(); 2].map(|()| Recorder::new(window, Arc::clone(&live), &[]));
             for &(thread, at_ns) in completions {
-                threads[thread].complete(Kind::Set, at_ns, at_ns);
+                threads[thread].complete(0, Kind::Set, at_ns, at_ns);
                 threads[thread].batch(1, at_ns);
             }
             for recorder in &mut threads {
@@ -320,7 +352,7 @@ mod tests {
         let threads = [(100, 200), (300, 5_000)].map(|completions| {
             let mut recorder = Recorder::new(window, Arc::clone(&live), &[]);
             for after_ns in [completions.0, completions.1] {
-                recorder.complete(Kind::Set, from_ns, from_ns + after_ns);
+                recorder.complete(0, Kind::Set, from_ns, from_ns + after_ns);
                 recorder.batch(1, from_ns + after_ns);
             }
             recorder.finish(Wire::default());

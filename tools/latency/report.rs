@@ -7,7 +7,8 @@ use hdrhistogram::Histogram;
 use ringkeeper_tools::terminal::one_line;
 
 use crate::numbers::{STATISTICS, readable, thousands};
-use crate::results::{FaultCounts, Latency, OpenLoop, Replayed, Run, SideCommand, Sweep, us};
+use crate::results::{FaultCounts, HighestRate, Latency, OpenLoop, Replayed, Run, ServerRow, SideCommand, Sweep, us};
+use crate::statistics::extremes;
 
 /// How a table shows latencies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,11 +35,15 @@ impl Units {
 
     /// The cells below [`latency_columns`].
     pub fn row(self, latency: &Latency) -> String {
+        self.cells(latency.statistics())
+    }
+
+    fn cells(self, statistics: [f64; 7]) -> String {
         let cell = |us: f64| match self {
             Units::Microseconds => format!(" {us:>9.1}"),
             Units::Readable => format!("{:>10}", readable(us)),
         };
-        latency.statistics().map(cell).concat()
+        statistics.map(cell).concat()
     }
 }
 
@@ -48,16 +53,21 @@ pub fn latency_columns() -> String {
 
 /// The table of a run.
 pub fn text(run: &Run, units: Units) -> String {
-    let mut lines = vec![format!("{}, {}", describe(run), run.servers.join(",")), String::new()];
+    let mut lines = vec![format!("{}, {}{}", describe(run), run.servers.join(","), median_of(run)), String::new()];
     lines.push(format!(
         "  throughput    {} /s   ({} operations in {:.3} s)",
         thousands(run.operations_per_second),
         thousands(run.operations as f64),
         run.seconds
     ));
+    if !run.repetitions.is_empty() {
+        let [lowest, highest] = extremes(&run.values(|run| Some(run.operations_per_second))).map(thousands);
+        lines.push(format!("    spread      {lowest} to {highest} /s"));
+    }
     lines.push(format!("  {:<14}{}", units.heading(), latency_columns()));
     for (name, latency) in &run.latency_us {
         lines.push(format!("    {name:<12}{}", units.row(latency)));
+        lines.extend(spread_rows(run, name, units).iter().map(|(label, _, cells)| format!("      {label:<10}{cells}")));
     }
     let gap_began = run.longest_gap_began_seconds;
     lines.push(format!(
@@ -77,6 +87,11 @@ pub fn text(run: &Run, units: Units) -> String {
     if let Some(open_loop) = &run.open_loop {
         lines.push(format!("    {:<12}{}", "send lag", units.row(&open_loop.send_lag_us)));
         lines.push(open_loop_line(open_loop));
+    }
+    if !run.by_server.is_empty() {
+        let width = first_column_width(run);
+        lines.push(format!("  {:<width$}{:>12}{}", "by server", "/s", latency_columns()));
+        lines.extend(server_lines(run, width, units));
     }
     lines.push(format!(
         "  wire          {:.1} MB/s sent, {:.1} MB/s received",
@@ -106,6 +121,35 @@ pub fn text(run: &Run, units: Units) -> String {
     lines.join("\n") + "\n"
 }
 
+fn median_of(run: &Run) -> String {
+    if run.repetitions.is_empty() { String::new() } else { format!(", median of {} runs", run.repetitions.len()) }
+}
+
+/// The lowest and the highest results of the repetitions, if there are any: a label, the throughput and the latencies.
+fn spread_rows(run: &Run, operation: &str, units: Units) -> Vec<(&'static str, f64, String)> {
+    if run.repetitions.is_empty() {
+        return Vec::new();
+    }
+    let throughputs = extremes(&run.values(|run| Some(run.operations_per_second)));
+    let latencies: [[f64; 2]; 7] =
+        std::array::from_fn(|at| extremes(&run.values(|run| Some(run.latency_us.get(operation)?.statistics()[at]))));
+    let row = |label, end: usize| (label, throughputs[end], units.cells(latencies.map(|ends| ends[end])));
+    vec![row("lowest", 0), row("highest", 1)]
+}
+
+/// The width that the indented names of the servers need.
+fn first_column_width(run: &Run) -> usize {
+    run.by_server.iter().map(|row| row.server.chars().count() + 2).fold(20, usize::max)
+}
+
+fn server_lines(run: &Run, width: usize, units: Units) -> Vec<String> {
+    let line = |row: &ServerRow| {
+        let cells = row.latency_us.as_ref().map_or("   no replies".to_owned(), |latency| units.row(latency));
+        format!("  {:<width$}{:>12}{cells}", format!("  {}", row.server), thousands(row.operations_per_second))
+    };
+    run.by_server.iter().map(line).collect()
+}
+
 fn open_loop_line(open_loop: &OpenLoop) -> String {
     let mut line = format!("  open loop     at most {} unanswered", thousands(open_loop.backlog_peak as f64));
     if open_loop.held_back > 0 {
@@ -123,26 +167,41 @@ fn open_loop_line(open_loop: &OpenLoop) -> String {
 
 /// The table of a sweep, with a line per step.
 pub fn sweep_text(sweep: &Sweep, units: Units) -> String {
-    let mut lines = Vec::new();
-    if let Some(first) = sweep.steps.first() {
-        lines.push(format!("{}, {} from low to high, {}", what(first), sweep.sweep, first.servers.join(",")));
-        lines.push(String::new());
-    }
-    lines.push(format!("  {:<20}{:>12}{}", units.heading(), "/s", latency_columns()));
+    let first = &sweep.steps[0];
+    let width = first_column_width(first);
+    let mut lines = vec![format!("{}, {}", describe_sweep(sweep), first.servers.join(",")), String::new()];
+    lines.push(format!("  {:<width$}{:>12}{}", units.heading(), "/s", latency_columns()));
+    let line =
+        |label: &str, per_second: f64, cells: &str| format!("  {label:<width$}{:>12}{cells}", thousands(per_second));
     for step in &sweep.steps {
         if step.latency_us.is_empty() {
-            lines.push(format!("  {:<20}{:>12}   no operation was completed in time", pace(step), 0));
+            lines.push(line(&pace(step), 0.0, "   no operation was completed in time"));
         }
         for (name, latency) in &step.latency_us {
             let pace = if step.latency_us.len() > 1 { format!("{} {name}", pace(step)) } else { pace(step) };
-            lines.push(format!("  {pace:<20}{:>12}{}", thousands(step.operations_per_second), units.row(latency)));
+            lines.push(line(&pace, step.operations_per_second, &units.row(latency)));
+            for (label, per_second, cells) in spread_rows(step, name, units) {
+                lines.push(line(&format!("  {label} of {}", step.repetitions.len()), per_second, &cells));
+            }
         }
+        lines.extend(server_lines(step, width, units));
         if !step.faults.is_empty() {
             lines.extend(fault_lines(&step.faults));
         }
     }
-    lines.extend(sweep.steps.last().into_iter().flat_map(origin_lines));
+    lines.extend(sweep.highest_rate.as_ref().map(highest_rate_line));
+    lines.extend(origin_lines(first));
     lines.join("\n") + "\n"
+}
+
+fn highest_rate_line(found: &HighestRate) -> String {
+    let rate = if found.rate == 0.0 { "none".to_owned() } else { format!("{} /s", thousands(found.rate)) };
+    let mut line = format!("  highest rate  {rate} with {}", found.max_latency);
+    if !found.repetitions.is_empty() {
+        let [lowest, highest] = extremes(&found.repetitions).map(thousands);
+        line += &format!("   (median of {} sweeps, from {lowest} to {highest} /s)", found.repetitions.len());
+    }
+    line
 }
 
 fn replay_lines(replay: &Replayed) -> [String; 4] {
@@ -207,6 +266,11 @@ pub fn describe(run: &Run) -> String {
     format!("{}, {pace}{unbatched}{access}", what(run))
 }
 
+/// The load of a sweep.
+pub fn describe_sweep(sweep: &Sweep) -> String {
+    format!("{}, {} from low to high", what(&sweep.steps[0]), sweep.sweep)
+}
+
 /// The operations of a run.
 pub fn what(run: &Run) -> String {
     if let Some(replay) = &run.replay {
@@ -226,7 +290,8 @@ pub fn what(run: &Run) -> String {
     if matches!(run.op.as_str(), "session" | "resume") { text } else { format!("{text}, {} bytes", run.size_bytes) }
 }
 
-fn pace(run: &Run) -> String {
+/// The load of a step of a sweep.
+pub fn pace(run: &Run) -> String {
     match (run.rate, run.outstanding) {
         (Some(rate), _) => format!("{} /s", thousands(rate)),
         (None, outstanding) => format!("{} x {}", run.connections, outstanding.unwrap_or(1)),

@@ -12,18 +12,21 @@ use serde::{Deserialize, Serialize};
 use serde_json::ser::{Formatter, PrettyFormatter, Serializer};
 
 use crate::faults::Faults;
-use crate::options::{LoadOptions, Spread, Target};
+use crate::options::{LoadOptions, Spread, Target, server_name};
 use crate::phase::Phase;
 use crate::recorder::{Recorder, Summary};
 use crate::request::Kind;
 use crate::schedule::Backlog;
 use crate::side_command::CommandRun;
+use crate::statistics::extremes;
 use crate::thresholds::Thresholds;
 use crate::timeline::Timeline;
 use crate::worker::Recovery;
 
 /// Resolution of a percentile curve: points for each halving of the remaining share.
 const CURVE_POINTS_PER_HALVING: u32 = 5;
+/// Below this share of the requested rate, an open loop is past saturation.
+const SATURATED_BELOW: f64 = 0.97;
 
 /// Splits `name=file`. The default name is that of the file.
 pub fn name_and_file(argument: &str) -> (String, &Path) {
@@ -81,13 +84,32 @@ pub enum Results {
 }
 
 /// Several runs with growing load, in that order.
-#[derive(Serialize, Deserialize, Clone, Debug)]
+#[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub struct Sweep {
     /// The quantity that grew: `rate` or `concurrency`.
     pub sweep: String,
+    /// Set for a sweep with `--max-latency`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub highest_rate: Option<HighestRate>,
+    /// The closed loop by whose throughput the program has chosen the rates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub saturation: Option<Box<Run>>,
     pub steps: Vec<Run>,
 }
 
+/// The highest rate with which the server has kept up, within limits on latency.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct HighestRate {
+    /// The limits, such as `p99=5ms`.
+    pub max_latency: String,
+    /// Operations per second, or 0 if no rate has kept the limits. With repetitions, their median.
+    pub rate: f64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repetitions: Vec<f64>,
+}
+
+/// The results of a load. With `repetitions`, throughputs, latencies and CPU times are their medians. The gap, the
+/// timeline and `open_loop` are then those of the worst one.
 #[derive(Serialize, Deserialize, Clone, Default, Debug)]
 pub struct Run {
     pub op: String,
@@ -148,6 +170,9 @@ pub struct Run {
     pub longest_gap_began_seconds: f64,
     /// By the name of the operation.
     pub latency_us: BTreeMap<String, Latency>,
+    /// A row for each server, if there are several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub by_server: Vec<ServerRow>,
     /// Set for an open loop.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_loop: Option<OpenLoop>,
@@ -181,6 +206,19 @@ pub struct Run {
     pub during: Option<SideCommand>,
     #[serde(default)]
     pub timeline: TimelineRows,
+    /// Each run of `--repeat`, if there were several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repetitions: Vec<Run>,
+}
+
+/// What one server has answered. A request that was sent again belongs to the server that has answered it.
+#[derive(Serialize, Deserialize, Clone, Debug)]
+pub struct ServerRow {
+    /// `host:port`.
+    pub server: String,
+    pub operations_per_second: f64,
+    /// Of all kinds of operations together. `None` if the server has answered nothing.
+    pub latency_us: Option<Latency>,
 }
 
 /// What a replay has sent. The counts are for one copy.
@@ -309,6 +347,24 @@ impl Results {
         }
     }
 
+    /// Whether no run has faults.
+    pub fn is_clean(&self) -> bool {
+        self.runs().iter().all(Run::is_clean)
+    }
+
+    /// Why a replay could not compare the final state.
+    pub fn source_error(&self) -> Option<&str> {
+        self.runs().iter().find_map(|run| run.replay.as_ref()?.source_error.as_deref())
+    }
+
+    /// One line for each limit that the results have missed.
+    pub fn missed(&self, thresholds: &Thresholds) -> Vec<String> {
+        match self {
+            Results::Run(run) => run.missed(thresholds),
+            Results::Sweep(sweep) => sweep.missed(thresholds).into_iter().collect(),
+        }
+    }
+
     /// Fails if the run, or a step of the sweep, has measured nothing.
     pub fn check_measured(&self) -> Result<(), String> {
         match self {
@@ -350,11 +406,62 @@ impl Results {
     }
 }
 
+impl Sweep {
+    /// The message if no step keeps all limits. If the sweep has searched with these limits, its result decides.
+    fn missed(&self, thresholds: &Thresholds) -> Option<String> {
+        if let Some(found) = &self.highest_rate
+            && found.max_latency == thresholds.max_latency_text()
+            && thresholds.min_throughput.is_none()
+        {
+            return (found.rate == 0.0).then(|| format!("no rate keeps {}", found.max_latency));
+        }
+        let meets = |step: &Run| step.has_kept_up() && step.missed(thresholds).is_empty();
+        let is_met = thresholds.is_empty() || self.steps.iter().any(meets);
+        (!is_met).then(|| "no step meets the thresholds".to_owned())
+    }
+
+    /// Steps without a rate keep their order.
+    pub fn sort_by_rate(&mut self) {
+        self.steps.sort_by(|one, other| one.rate.unwrap_or_default().total_cmp(&other.rate.unwrap_or_default()));
+    }
+}
+
+impl HighestRate {
+    pub fn each_repetition(&self) -> &[f64] {
+        if self.repetitions.is_empty() { std::slice::from_ref(&self.rate) } else { &self.repetitions }
+    }
+}
+
 impl Run {
     /// One line for each limit that the run has missed.
     pub fn missed(&self, thresholds: &Thresholds) -> Vec<String> {
-        let latencies: Vec<_> = self.latency_us.iter().map(|(name, it)| (name.as_str(), it.statistics())).collect();
+        let mut latencies = Vec::new();
+        for (name, latency) in &self.latency_us {
+            // The median would hide a stall in one repetition.
+            let [_, max] = extremes(&self.values(|run| Some(run.latency_us.get(name)?.max)));
+            latencies.push((name.as_str(), Latency { max, ..latency.clone() }.statistics()));
+        }
         thresholds.missed_by(self.operations_per_second, &latencies)
+    }
+
+    /// The repetitions, or else the run itself.
+    pub fn each_repetition(&self) -> &[Run] {
+        if self.repetitions.is_empty() { std::slice::from_ref(self) } else { &self.repetitions }
+    }
+
+    /// A result of each repetition that has it.
+    pub fn values(&self, value: impl Fn(&Run) -> Option<f64>) -> Vec<f64> {
+        self.each_repetition().iter().filter_map(value).collect()
+    }
+
+    /// Whether two steps of sweeps have the same load.
+    pub fn has_pace_of(&self, other: &Run) -> bool {
+        self.connections == other.connections && self.outstanding == other.outstanding && self.rate == other.rate
+    }
+
+    /// False for an open loop that was past saturation. One operation may be in flight at any rate.
+    pub fn has_kept_up(&self) -> bool {
+        self.rate.is_none_or(|rate| self.operations as f64 + 1.0 >= SATURATED_BELOW * rate * self.seconds)
     }
 
     /// The results of a run with these options.
@@ -393,6 +500,7 @@ impl Run {
             longest_gap_us: us(summary.longest_gap.length_ns),
             longest_gap_began_seconds: thousandths(summary.longest_gap.began_ns as f64 / 1e9),
             latency_us: kinds.map(|(kind, histogram)| (kind.name().to_owned(), Latency::new(histogram))).collect(),
+            by_server: ServerRow::of_all(target, summary, seconds),
             open_loop: outcome.backlog.map(|backlog| OpenLoop {
                 send_lag_us: Latency::new(&summary.lag),
                 backlog_peak: backlog.peak,
@@ -419,8 +527,11 @@ impl Run {
 }
 
 impl Run {
-    /// Fails if the run has neither a throughput nor a latency.
+    /// Fails if the run, or one of its repetitions, has neither a throughput nor a latency.
     pub fn check_measured(&self) -> Result<(), String> {
+        for run in &self.repetitions {
+            run.check_measured()?;
+        }
         if self.operations > 0 || !self.latency_us.is_empty() {
             return Ok(());
         }
@@ -442,6 +553,27 @@ impl Run {
             Some(command) => all_answered && command.failure.is_none(),
             None => all_answered && connections_lost == 0,
         }
+    }
+}
+
+impl ServerRow {
+    /// Empty for a single server.
+    fn of_all(target: &Target, summary: &Summary, seconds: f64) -> Vec<ServerRow> {
+        let servers = target.address().map(|address| address.servers).unwrap_or_default();
+        let mut rows = Vec::new();
+        if servers.len() == 1 {
+            return rows;
+        }
+        for (index, server) in servers.iter().enumerate() {
+            let record = summary.servers.get(index);
+            let latency = record.map(|record| &record.latency).filter(|latency| !latency.is_empty());
+            rows.push(ServerRow {
+                server: server_name(server),
+                operations_per_second: thousandths(record.map_or(0, |record| record.completed) as f64 / seconds),
+                latency_us: latency.map(Latency::new),
+            });
+        }
+        rows
     }
 }
 
@@ -580,8 +712,27 @@ impl Formatter for Layout {
 }
 
 #[cfg(test)]
-mod tests {
+pub mod tests {
     use super::*;
+    use crate::thresholds::latency_limit;
+
+    /// A run of sets for one second.
+    pub fn example(operations_per_second: f64, p50: f64, p99: f64) -> Run {
+        let curve = vec![(0.5, p50), (1.0, p99)];
+        let latency = Latency { count: 1000, p50, p90: p50, p99, p99_9: p99, p99_99: p99, max: p99, mean: p50, curve };
+        Run {
+            op: "set".to_owned(),
+            seconds: 1.0,
+            operations: operations_per_second as u64,
+            operations_per_second,
+            latency_us: BTreeMap::from([("set".to_owned(), latency)]),
+            ..Run::default()
+        }
+    }
+
+    pub fn thresholds(max_latency: &str) -> Thresholds {
+        Thresholds { max_latency: vec![latency_limit(max_latency).unwrap()], min_throughput: None }
+    }
 
     #[test]
     fn each_field_has_a_line_and_lists_have_no_line_breaks() {

@@ -1,73 +1,77 @@
 //! Increases the load up to saturation, for a latency-throughput curve.
 
+mod rates;
+
 use std::error::Error;
 
+use self::rates::Rates;
 use crate::interrupt;
 use crate::load::run_steps;
 use crate::numbers::thousands;
 use crate::options::{LoadOptions, SweepBy};
-use crate::results::{Outcome, Run, Sweep};
+use crate::results::{HighestRate, Outcome, Run, Sweep};
 
-/// The rates of a sweep, relative to the throughput of a closed loop.
-const RATE_SHARES: [f64; 13] = [0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95, 1.0, 1.1];
-/// Below this share of the requested rate, an open loop is past saturation.
-const SATURATED_BELOW: f64 = 0.97;
+/// The search for the highest rate tries none that gives a step fewer requests.
+const STEP_REQUESTS_MIN: f64 = 10.0;
 /// A closed loop is saturated if doubling the concurrency twice increases the throughput by less than this factor each
 /// time.
 const GAIN_MIN: f64 = 1.03;
 
 /// Runs the requested sweep.
 pub fn run(options: &LoadOptions, by: SweepBy) -> Result<Sweep, Box<dyn Error>> {
-    let steps = match by {
-        SweepBy::Rate => rates(options)?,
-        SweepBy::Concurrency => concurrencies(options)?,
+    let sweep = match by {
+        SweepBy::Rate => by_rate(options)?,
+        SweepBy::Concurrency => Sweep { steps: runs_of(&concurrencies(options)?), ..Sweep::default() },
     };
-    let steps = steps.iter().map(|(options, outcome)| Run::new(options, outcome)).collect();
-    Ok(Sweep { sweep: by.name().to_owned(), steps })
+    Ok(Sweep { sweep: by.name().to_owned(), ..sweep })
 }
 
-/// Increases the rate until the server no longer keeps up.
-fn rates(options: &LoadOptions) -> Result<Vec<(LoadOptions, Outcome)>, Box<dyn Error>> {
-    let mut rates: Vec<f64> = options.steps.clone();
-    let finds_top = rates.is_empty();
+/// Increases the rate until the server no longer keeps up. With `--max-latency`, searches for the highest rate.
+fn by_rate(options: &LoadOptions) -> Result<Sweep, Box<dyn Error>> {
+    let thresholds = &options.reporting.thresholds;
+    let seconds = options.duration_ns().unwrap_or(u64::MAX) as f64 / 1e9;
+    let search_from = (!thresholds.max_latency.is_empty()).then_some(STEP_REQUESTS_MIN / seconds);
+    let finds_top = options.steps.is_empty();
+    let keeps_limit = |run: &Run| run.is_clean() && run.missed(thresholds).is_empty();
+    let mut rates = Rates::new(options.steps.clone(), search_from);
     let mut steps = run_steps(options, |steps| {
-        if finds_top && steps.is_empty() {
-            // The first step is a closed loop that finds the limit. It is removed from the results.
-            return Some(options.clone());
+        match steps.last().map(|(step, outcome)| Run::new(step, outcome)) {
+            // The first step is a closed loop that finds the limit of the server.
+            None if finds_top => return Some(options.clone()),
+            None => {}
+            Some(run) => match run.rate {
+                None => rates = Rates::new(rates::plan(run.operations_per_second), search_from),
+                Some(rate) => rates.record(rate, run.has_kept_up(), keeps_limit(&run)),
+            },
         }
-        if finds_top && steps.len() == 1 {
-            let top = per_second(&steps[0].1);
-            rates = RATE_SHARES.iter().map(|share| round(share * top)).collect();
-        }
-        let before = steps.last().filter(|(step, _)| step.rate.is_some());
-        if before.is_some_and(|(step, outcome)| per_second(outcome) < SATURATED_BELOW * step.rate.unwrap_or(0.0)) {
-            return None;
-        }
-        let rate = *rates.get(steps.len() - usize::from(finds_top))?;
-        Some(LoadOptions { rate: Some(rate), ..options.clone() })
+        Some(LoadOptions { rate: Some(rates.choose()?), ..options.clone() })
     })?;
-    let left_out = rates.get(steps.len() - usize::from(finds_top)..).unwrap_or_default();
-    if !left_out.is_empty()
-        && !finds_top
-        && !interrupt::is_requested()
-        && let Some((last, _)) = steps.last()
-    {
-        let rates: Vec<String> = left_out.iter().map(|rate| thousands(*rate)).collect();
-        eprintln!(
-            "Not tried: {} /s, because the server did not keep up with {} /s",
-            rates.join(", "),
-            thousands(last.rate.unwrap_or_default())
-        );
+    if !finds_top && let Some((saturated_at, left_out)) = rates.left_out() {
+        let left_out: Vec<String> = left_out.iter().map(|rate| thousands(*rate)).collect();
+        let saturated_at = thousands(saturated_at);
+        eprintln!("Not tried: {} /s, because the server did not keep up with {saturated_at} /s", left_out.join(", "));
     }
+    let mut saturation = None;
     if finds_top {
-        let (_, top) = steps.remove(0);
+        let (closed_loop, mut top) = steps.remove(0);
         match steps.last_mut() {
-            Some((_, last)) => last.faults.add(top.faults),
+            Some((_, last)) => last.faults.add(std::mem::take(&mut top.faults)),
             None if interrupt::is_requested() => return Err(interrupt::TOO_EARLY.into()),
             None => return Err("the first step lost its connections".into()),
         }
+        saturation = Some(Box::new(Run::new(&closed_loop, &top)));
     }
-    Ok(steps)
+    let mut sweep = Sweep { saturation, steps: runs_of(&steps), ..Sweep::default() };
+    if search_from.is_some() {
+        let max_latency = thresholds.max_latency_text();
+        sweep.highest_rate = Some(HighestRate { max_latency, rate: rates.highest(), repetitions: Vec::new() });
+        sweep.sort_by_rate();
+    }
+    Ok(sweep)
+}
+
+fn runs_of(steps: &[(LoadOptions, Outcome)]) -> Vec<Run> {
+    steps.iter().map(|(options, outcome)| Run::new(options, outcome)).collect()
 }
 
 /// Doubles the number of unanswered requests: first with more connections, then with more on each.
@@ -107,12 +111,6 @@ fn per_second(outcome: &Outcome) -> f64 {
     outcome.summary.completed as f64 / (outcome.summary.window_ns.max(1) as f64 / 1e9)
 }
 
-/// Rounds to two digits, at least 1, because round rates are easier to read.
-fn round(rate: f64) -> f64 {
-    let unit = 10f64.powf(rate.max(1.0).log10().floor() - 1.0);
-    ((rate / unit).round() * unit).round().max(1.0)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,10 +121,5 @@ mod tests {
         assert_eq!(doublings(3, 5), [(1, 1), (2, 1), (3, 1), (3, 2), (3, 4), (3, 5)]);
         assert_eq!(doublings(1, 1), [(1, 1)]);
         assert_eq!([spread(0, 8), spread(3, 8), spread(64, 8)], [(1, 1), (3, 1), (8, 8)]);
-    }
-
-    #[test]
-    fn rates_are_round() {
-        assert_eq!([0.4, 7.26, 123.0, 61_234.0].map(round), [1.0, 7.0, 120.0, 61_000.0]);
     }
 }

@@ -8,7 +8,7 @@ use crate::numbers::{STATISTICS, readable, thousands};
 #[derive(Args, Clone, Debug, Default)]
 pub struct Thresholds {
     /// Exit with 3 if an operation has a higher latency, such as p99=10ms,max=1s. STAT is a column of the table, and
-    /// the unit is us, ms or s.
+    /// the unit is us, ms or s. With --sweep rate, find the highest rate that keeps these limits.
     #[arg(long, value_name = "STAT=TIME,..", value_delimiter = ',', value_parser = latency_limit)]
     pub max_latency: Vec<LatencyLimit>,
     /// Exit with 3 if the throughput is lower.
@@ -24,7 +24,7 @@ pub struct LatencyLimit {
     us: f64,
 }
 
-fn latency_limit(text: &str) -> Result<LatencyLimit, String> {
+pub fn latency_limit(text: &str) -> Result<LatencyLimit, String> {
     let parse = || {
         let (name, time) = text.split_once('=')?;
         let statistic = STATISTICS.iter().position(|known| *known == name)?;
@@ -37,6 +37,18 @@ fn latency_limit(text: &str) -> Result<LatencyLimit, String> {
 }
 
 impl Thresholds {
+    pub fn is_empty(&self) -> bool {
+        self.max_latency.is_empty() && self.min_throughput.is_none()
+    }
+
+    /// The value of `--max-latency`, in the same words for the same limits.
+    pub fn max_latency_text(&self) -> String {
+        let mut limits = self.max_latency.clone();
+        limits.sort_by_key(|limit| limit.statistic);
+        let text = |limit: &LatencyLimit| format!("{}={}ms", STATISTICS[limit.statistic], limit.us.round() / 1e3);
+        limits.iter().map(text).collect::<Vec<_>>().join(",")
+    }
+
     /// One line for each limit that a run has missed. `latencies_us` has the [`STATISTICS`] of each operation.
     pub fn missed_by(&self, operations_per_second: f64, latencies_us: &[(&str, [f64; 7])]) -> Vec<String> {
         let mut missed = Vec::new();

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use ringkeeper_tools::address::Address;
+use ringkeeper_tools::address::{self, Address};
 use ringkeeper_tools::path;
 use ringkeeper_tools::secured::settings::{Access, Settings};
 
@@ -49,6 +49,10 @@ pub struct Target {
 /// The outputs of a benchmark.
 #[derive(Args, Clone, Debug)]
 pub struct Reporting {
+    /// Run the benchmark this many times, and report the median and the spread. Thresholds apply to the median, but a
+    /// limit on max applies to every run.
+    #[arg(long, value_name = "N", default_value_t = 1, conflicts_with_all = ["keep", "hgrm", "timeseries"], value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub repeat: u32,
     /// Write the results to a file for `plot` and other programs.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -109,6 +113,12 @@ impl Reporting {
         }
         Ok(())
     }
+}
+
+/// `host:port`, as the user can type it.
+pub fn server_name(server: &address::Server) -> String {
+    let address::Server { host, port } = server;
+    if host.contains(':') { format!("[{host}]:{port}") } else { server.to_string() }
 }
 
 pub fn prefix(text: &str) -> Result<String, String> {

@@ -115,7 +115,9 @@ fn sweeps_give_a_curve_over_throughput() {
     let scratch = Scratch::new("sweeps");
     let Ok(Results::Run(run)) = Results::parse(&example()) else { panic!("the example is a run") };
     let step = |per_second: f64| Run { operations_per_second: per_second, ..(*run).clone() };
-    let sweep = |top: f64| to_json(&Sweep { sweep: "rate".to_owned(), steps: vec![step(top / 2.0), step(top)] });
+    let sweep = |top: f64| {
+        to_json(&Sweep { sweep: "rate".to_owned(), steps: vec![step(top / 2.0), step(top)], ..Sweep::default() })
+    };
     let files = [scratch.write("a.json", &sweep(40_000.0)), scratch.write("b.json", &sweep(90_000.0))];
     assert_eq!(scratch.plot(&files).expect("it can be drawn"), ["out-throughput.png", "out-throughput.svg"]);
     let words = scratch.words("out-throughput.svg");
