@@ -14,6 +14,7 @@
 mod bystanders;
 mod events;
 mod exceptions;
+mod herds;
 mod operations;
 mod operator;
 mod requests;
@@ -21,6 +22,8 @@ mod site;
 mod verdict;
 
 use std::cell::LazyCell;
+
+use ringkeeper_testkit::*;
 
 use self::bystanders::Measurement;
 use self::site::{Cluster, Role, Site, Sizes};
@@ -132,4 +135,12 @@ fn a_large_standalone_server_keeps_the_limits() {
 #[ignore = "takes minutes and 12 GB; part of the suite `long-turns-large`"]
 fn a_large_ensemble_keeps_the_limits() {
     check_limits(&[Role::Leader, Role::Follower], 4, |job| events::jobs().iter().any(|event| event.name == job));
+}
+
+#[test]
+#[ignore = "needs root and an optimized server; part of the suite `herds`"]
+fn herds_finish_within_the_memory_with_1_and_16_client_shards() {
+    require!(Need::Shell("unshare --mount true"));
+    let failures = [1, 16].map(herds::check).concat();
+    assert!(failures.is_empty(), "these herds exceed a limit:\n{}", failures.join("\n"));
 }

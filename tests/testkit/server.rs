@@ -244,6 +244,14 @@ impl Server {
         text.lines().filter(|line| line.split('=').next() != Some(key)).map(|line| format!("{line}\n")).collect()
     }
 
+    /// Shows the server the files of a control group with this limit, which nothing enforces. Needs `unshare --mount`.
+    pub fn pretend_memory(&mut self, bytes: u64) {
+        self.dir.write("memory.max", &bytes.to_string());
+        std::fs::create_dir(self.dir.path().join("memory")).expect("it is new");
+        self.dir.write("memory/memory.limit_in_bytes", &bytes.to_string());
+        self.prelude = "exec unshare --mount sh -c 'mount --bind . /sys/fs/cgroup && exec \"$@\"' sh \"$@\"";
+    }
+
     pub fn config_path(&self) -> PathBuf {
         self.dir.path().join("zoo.cfg")
     }

@@ -140,6 +140,11 @@ impl Cnxns {
         self.check_whether_output_is_tight();
     }
 
+    /// The output that clients have not read, as far as it is counted.
+    pub fn unsent_bytes(&self) -> usize {
+        self.limits.unsent_bytes
+    }
+
     fn check_whether_output_is_tight(&mut self) {
         let share = &self.limits.unsent_output;
         let total = share.total(self.limits.unsent_bytes);

@@ -52,6 +52,9 @@ pub struct MetricsSnapshot<'a> {
     pub outstanding: usize,
     /// Clients with a write that waits because of a rate limit.
     pub slowed: usize,
+    /// The memory that is charged for deferred work, and for output that clients have not read.
+    pub deferred_bytes: usize,
+    pub unsent_bytes: usize,
     /// As Apache counts them.
     pub znodes: usize,
     /// Watches for data and for children.
@@ -621,6 +624,8 @@ impl MetricsSnapshot<'_> {
         }
         sink.own_counter("clients_kept", self.counters.kept);
         sink.own_counter("clients_let_go", self.counters.closed_without_leader);
+        sink.own("deferred_work_bytes", (self.deferred_bytes as u64).into());
+        sink.own("unsent_output_bytes", (self.unsent_bytes as u64).into());
         sink.own("clients_slowed", (self.slowed as u64).into());
         sink.own_counter("writes_slowed", self.counters.slowed);
         sink.own_counter("watch_replay_gaps", self.counters.replay_gaps);

@@ -151,6 +151,8 @@ impl Monitor {
             connections: total.connections,
             outstanding: total.outstanding,
             slowed: total.slowed,
+            deferred_bytes: total.deferred_bytes,
+            unsent_bytes: total.unsent_bytes,
             znodes: total.znodes,
             watches: total.watches,
             ephemerals: order.ephemerals,

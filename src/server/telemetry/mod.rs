@@ -123,6 +123,8 @@ pub(crate) struct Report {
     pub(crate) outstanding: usize,
     /// Clients with a write that waits because of a rate limit.
     pub(crate) slowed: usize,
+    pub(crate) deferred_bytes: usize,
+    pub(crate) unsent_bytes: usize,
     pub(crate) watches: usize,
     /// The used part of the server's limit on watches.
     pub(crate) watch_usage: f64,
@@ -179,6 +181,8 @@ impl Telemetry {
             connections: cnxns.len(),
             outstanding: cnxns.outstanding(),
             slowed: cnxns.slowed(),
+            deferred_bytes: cnxns.deferred_bytes().sum(),
+            unsent_bytes: cnxns.unsent_bytes(),
             watches: cnxns.watches().count(),
             watch_usage: cnxns.watch_usage(),
             large_replies: cnxns.large_replies(),
@@ -393,6 +397,8 @@ impl Report {
         self.connections += other.connections;
         self.outstanding += other.outstanding;
         self.slowed += other.slowed;
+        self.deferred_bytes += other.deferred_bytes;
+        self.unsent_bytes += other.unsent_bytes;
         self.watches += other.watches;
         self.watch_usage += other.watch_usage;
         self.large_replies.extend_from_slice(&other.large_replies);

@@ -63,10 +63,7 @@ fn check_peaks(load: impl Fn(&Server)) {
     require!(Need::Shell("unshare --mount true"));
     let peaks = SHARD_COUNTS.map(|shards| {
         let mut server = server_with(shards, "");
-        server.dir.write("memory.max", &MEMORY_BYTES.to_string());
-        std::fs::create_dir(server.dir.path().join("memory")).expect("it is new");
-        server.dir.write("memory/memory.limit_in_bytes", &MEMORY_BYTES.to_string());
-        server.prelude = "exec unshare --mount sh -c 'mount --bind . /sys/fs/cgroup && exec \"$@\"' sh \"$@\"";
+        server.pretend_memory(MEMORY_BYTES);
         server.start();
         load(&server);
         server.client().call(&create("/served", None)).ok();

@@ -10,7 +10,7 @@ use super::bystanders::Quantity::{self, *};
 use super::site::{Role, Site};
 use super::{Job, exceptions};
 
-const ATTEMPTS: usize = 4;
+pub const ATTEMPTS: usize = 4;
 
 /// From N to 10 N, a wait or the extra memory may grow by this factor. That of a walk is 10.
 const GROWTH_MAX: f64 = 3.0;
@@ -25,8 +25,8 @@ const SMALL_REQUEST_MS: f64 = 0.1;
 const CPU_MS_NEGLIGIBLE: f64 = 1000.0;
 const EXTRA_MIB_NEGLIGIBLE: f64 = 32.0;
 
-const READ_MS_MAX: f64 = 50.0;
-const WRITE_MS_MAX: f64 = 200.0;
+pub const READ_MS_MAX: f64 = 50.0;
+pub const WRITE_MS_MAX: f64 = 200.0;
 /// `docs/running.md` plans twice the memory at rest, and this much more.
 const PLANNED_EXTRA_MIB: f64 = 400.0;
 
