@@ -197,6 +197,14 @@ impl Cnxns {
         }
     }
 
+    /// Must follow whatever answers or drops requests. A few short ones stay counted until the next tick.
+    #[inline(always)]
+    pub(super) fn release_requests(&mut self) {
+        if self.limits.deferred.counted.requests > SHORT_REQUEST_BYTES {
+            self.count_deferred();
+        }
+    }
+
     /// Reports this shard's deferred work, and decides which producers wait.
     #[inline(never)]
     pub(super) fn count_deferred(&mut self) {
@@ -218,6 +226,7 @@ impl Cnxns {
         memory.orphans.retain(|(writes, _)| writes.strong_count() > 0);
         memory.orphan_bytes = memory.orphans.iter().map(|(_, bytes)| bytes).sum();
         memory.share.report(memory.counted.sum());
+        self.count_deferred();
     }
 
     /// Whether [`Cnxns::admit_long_requests`] can do anything.

@@ -173,7 +173,7 @@ impl Cnxns {
         if limits.watches.held() > 0 {
             self.count_watches();
         }
-        self.count_deferred();
+        self.release_requests();
     }
 
     /// Returns what the shard does not use, and checks the limits on memory besides that on output.
