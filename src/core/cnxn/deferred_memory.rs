@@ -24,20 +24,23 @@ use super::state::{Cnxn, Grant, Pending};
 use super::wait::Wait;
 use crate::proto::frame::{self, Next};
 use crate::tree::watch::Slot;
+use crate::types::Instant;
 
 /// A longer request is read only if there is memory for it. The same holds for a further request of a connection.
 pub(super) const SHORT_REQUEST_BYTES: usize = 8 << 10;
 /// The reserves of all shards for one kind of work are this fraction of the limit.
 const RESERVE_FRACTION: usize = 8;
+/// Other long requests wait for the rest of an admitted one only so long.
+const RECEIVE_MS_MAX: u64 = 1000;
 /// Unanswered requests are counted again when they have grown by this much.
 const RECOUNT_BYTES: usize = 64 << 10;
 
 /// The memory of a shard's deferred work, in bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct DeferredBytes {
-    /// Input that depends on its client: an incomplete request, or requests behind output that is not read.
+    /// Input that depends on its client: a request that arrives slowly, or requests behind output that is not read.
     pub stalled_input: usize,
-    /// Requests that wait for the server, in the input or behind it.
+    /// Requests that are arriving, or wait for the server.
     pub requests: usize,
     pub jobs: usize,
     pub events: usize,
@@ -57,6 +60,16 @@ impl AsRef<[u8]> for TrackedWrites {
 }
 
 impl Cnxn {
+    fn admit_long_request(&mut self, now: Instant) {
+        self.grant = Grant::Memory;
+        self.charged.admitted_at = now;
+    }
+
+    /// Whether the rest of its long request is overdue.
+    fn is_slow_sender(&self, now: Instant) -> bool {
+        self.grant == Grant::Memory && now.since_ms(self.charged.admitted_at) >= RECEIVE_MS_MAX
+    }
+
     /// Freezes writes for the ordering shard. They can outlive their connection, so long ones are tracked.
     #[inline(always)]
     pub(super) fn track_writes(&mut self, frames: BytesMut) -> Bytes {
@@ -136,7 +149,7 @@ impl DeferredMemory {
 
     /// The connection ends. Its requests must still be in its queue.
     pub(super) fn forget(&mut self, cnxn: &mut Cnxn) {
-        self.recount_input(cnxn, 0);
+        self.set_input(cnxn, 0, true);
         self.jobs -= cnxn.charged.jobs;
         if cnxn.charged.writes.strong_count() > 0 {
             let bytes = cnxn.pending.iter().map(Pending::memory_bytes).sum();
@@ -149,15 +162,8 @@ impl DeferredMemory {
         self.total > self.share.limit() && own_bytes > self.reserve
     }
 
-    fn recount_input(&mut self, cnxn: &mut Cnxn, bytes: usize) {
-        use Wait::*;
+    fn set_input(&mut self, cnxn: &mut Cnxn, bytes: usize, is_stalled: bool) {
         *self.input_sum(cnxn.charged.is_stalled) -= cnxn.charged.input;
-        let (bytes, is_stalled) = match cnxn.wait {
-            // These may last for hours.
-            Some(RateLimit | Throttle) => (0, true),
-            Some(Fence | Outstanding | Batch | Leader | Tree | Turn | Job) => (bytes, false),
-            None | Some(Command | Handshake | LongReply | Output | Login | Memory | Commit) => (bytes, true),
-        };
         cnxn.charged.input = bytes;
         cnxn.charged.is_stalled = is_stalled;
         *self.input_sum(is_stalled) += bytes;
@@ -187,14 +193,35 @@ impl Cnxns {
         if self.flow.holds_long_requests { missing + SHORT_REQUEST_BYTES } else { usize::MAX }
     }
 
-    /// Must follow the turn of a connection, which has left so many bytes in its input.
+    /// Must follow the turn of a connection, which has left these bytes in its input.
     #[inline(always)]
-    pub(super) fn charge_input(&mut self, slot: Slot, bytes: usize) {
-        let cnxn = &mut self.slots[slot];
-        if bytes > 0 || cnxn.charged.input > 0 || self.flow.queued.memory_bytes() > self.limits.deferred.recount_at {
-            self.limits.deferred.recount_input(cnxn, bytes);
-            self.count_deferred();
+    pub(super) fn charge_input(&mut self, slot: Slot, bytes: &[u8]) {
+        let has_grown = self.flow.queued.memory_bytes() > self.limits.deferred.recount_at;
+        if !bytes.is_empty() || self.slots[slot].charged.input > 0 || has_grown {
+            self.recount_input(slot, bytes);
         }
+    }
+
+    #[inline(never)]
+    fn recount_input(&mut self, slot: Slot, bytes: &[u8]) {
+        use Wait::*;
+        let incomplete = self.incomplete_long_request(&self.slots[slot], bytes);
+        let cnxn = &mut self.slots[slot];
+        let (charged, is_stalled) = match (cnxn.wait, incomplete) {
+            // Otherwise all clients could begin a long request before the first one is complete.
+            (None | Some(Commit), Some(length)) if cnxn.session().is_some() => {
+                if cnxn.grant == Grant::None {
+                    cnxn.admit_long_request(self.now);
+                }
+                (length, cnxn.is_slow_sender(self.now))
+            }
+            // These may last for hours.
+            (Some(RateLimit | Throttle), _) => (0, true),
+            (Some(Fence | Outstanding | Batch | Leader | Tree | Turn | Job), _) => (bytes.len(), false),
+            (None | Some(Command | Handshake | LongReply | Output | Login | Memory | Commit), _) => (bytes.len(), true),
+        };
+        self.limits.deferred.set_input(cnxn, charged, is_stalled);
+        self.count_deferred();
     }
 
     /// Must follow whatever answers or drops requests. A few short ones stay counted until the next tick.
@@ -220,9 +247,13 @@ impl Cnxns {
         self.flow.holds_long_requests = memory.holds(counted.requests) || !self.flow.for_memory.is_empty();
     }
 
-    /// Releases the writes of closed connections that are gone, and learns what the other shards use.
+    /// Stops waiting for slow senders, releases the freed writes of closed connections, and learns what the other
+    /// shards use.
     pub(super) fn tick_deferred(&mut self) {
         let memory = &mut self.limits.deferred;
+        for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.is_slow_sender(self.now)) {
+            memory.set_input(cnxn, cnxn.charged.input, true);
+        }
         memory.orphans.retain(|(writes, _)| writes.strong_count() > 0);
         memory.orphan_bytes = memory.orphans.iter().map(|(_, bytes)| bytes).sum();
         memory.share.report(memory.counted.sum());
@@ -245,7 +276,7 @@ impl Cnxns {
         while admitted <= self.limits.deferred.reserve / 2 {
             let Some(slot) = self.flow.for_memory.wake(&mut self.slots).next() else { return };
             let cnxn = &mut self.slots[slot];
-            cnxn.grant = Grant::Memory;
+            cnxn.admit_long_request(self.now);
             admitted += cnxn.long_request_bytes;
             self.ready.push(slot);
         }

@@ -87,7 +87,7 @@ impl Cnxns {
                 break progress;
             }
         };
-        self.charge_input(id.slot, bytes.len());
+        self.charge_input(id.slot, bytes);
         if self.limits.is_unbalanced { self.end_turn_at_limit(id, progress) } else { progress }
     }
 

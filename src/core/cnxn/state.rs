@@ -125,6 +125,8 @@ pub(super) struct ChargedBytes {
     pub(super) input: usize,
     /// Whether only the client can make that input go away.
     pub(super) is_stalled: bool,
+    /// When the request with [`Grant::Memory`] got it.
+    pub(super) admitted_at: Instant,
     pub(super) jobs: usize,
     /// Alive while any long writes of the connection are in memory.
     pub(super) writes: Weak<()>,

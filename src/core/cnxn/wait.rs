@@ -5,7 +5,7 @@
 //! | whether the server reads on, and looks for pings | `Cnxns::pause` |
 //! | whether the session is touched | `liveness::is_excused` |
 //! | when the connection times out | `liveness::timeout` |
-//! | how its input counts in the memory for deferred work | `DeferredMemory::recount_input` |
+//! | how its input counts in the memory for deferred work | `Cnxns::recount_input` |
 //! | what wakes the connection | `FlowControl::set_wait`, `FlowControl::tick`, `Cnxns::find_room` |
 
 /// What a connection waits for. If there are several reasons, the first one counts.

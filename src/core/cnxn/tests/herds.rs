@@ -246,14 +246,18 @@ fn long_requests_stay_in_the_socket_at_the_limit_and_are_read_in_order() {
 }
 
 #[test]
-fn incomplete_requests_keep_no_other_client_from_sending_a_long_one() {
+fn long_requests_count_from_their_beginning_but_slow_senders_delay_others_only_briefly() {
     let mut world = with_little_memory();
-    for id in clients(&mut world, 10) {
-        let mut half = BytesMut::from(&(LIMIT_BYTES as i32).to_be_bytes()[..]);
-        half.resize(LIMIT_BYTES / 2, 0);
-        assert!(matches!(world.cnxns.received(world.now, id, &mut half), Progress::Need(_)));
-    }
-    assert_eq!(world.cnxns.deferred_bytes().stalled_input, 5 * LIMIT_BYTES);
+    let senders = clients(&mut world, 4);
+    let mut start = BytesMut::from(&(LIMIT_BYTES as i32 / 3).to_be_bytes()[..]);
+    let mut is_read =
+        |world: &mut World, id| matches!(world.cnxns.received(world.now, id, &mut start), Progress::Need(_));
+    assert_eq!(senders.iter().map(|id| is_read(&mut world, *id)).collect::<Vec<_>>(), [true, true, true, false]);
+    world.pass(900);
+    assert!(!world.cnxns.has_deferred_work());
+    world.pass(100);
+    world.cnxns.run_deferred();
+    assert!(is_read(&mut world, senders[3]));
 }
 
 #[test]
