@@ -1,8 +1,8 @@
 //! Delivers watch events to connections.
 //!
-//! An event with few watchers is appended to their output at once. One with many goes into a queue, from which each
-//! turn delivers as much as its [budget](crate::work) allows. Before a connection gets anything else, it gets its own
-//! events from the queue. So each client receives the same bytes as if all events were delivered at once.
+//! An event with few watchers is appended to their output at once. One with many, or a large burst, goes into a queue,
+//! from which each turn delivers as much as its [budget](crate::work) allows. Before a connection gets anything else,
+//! it gets its own events from the queue. So each client receives the same bytes as if all were delivered at once.
 //!
 //! A send costs a hundred times as much as to append an event. So many watchers also take turns to send, and each sends
 //! all its events together.
@@ -25,12 +25,16 @@ pub(super) const EVENTS_AT_ONCE_MAX: usize = 256;
 /// A connection sends out of turn when more events than this wait. So a high write rate cannot delay events: the sends
 /// slow down the writers instead.
 pub(super) const EVENTS_DEFERRED_MAX: u8 = 64;
+/// Once events with few watchers have made so much output in one turn, they are queued too.
+const BURST_BYTES_MAX: usize = 1 << 20;
+/// With fewer watchers, an event takes no more memory in their output than it would in the queue.
+const BURST_WATCHERS_MIN: usize = 4;
 /// Appending an event to so many connections is one unit of work.
 const DELIVERIES_PER_UNIT: usize = 2;
 /// So many bytes of output are one more unit, when they are sent or their buffer grows.
 const OUTPUT_BYTES_PER_UNIT: usize = 256;
-/// Each such part of a very long event counts as one more delivery.
-const LONG_EVENT_BYTES: usize = 1 << 10;
+/// Each such part of a long event counts as one more delivery.
+const LONG_EVENT_BYTES: usize = 256;
 /// To skip so many watchers that have got an event out of turn costs as much as one delivery.
 const SKIPS_PER_DELIVERY: usize = 8;
 /// With more queued events than this fraction of a turn's units, the server commits no further writes (backpressure).
@@ -53,6 +57,10 @@ pub(super) struct EventQueue {
     deferred_sends: VecDeque<CnxnId>,
     /// The sum of their `deferred_event_bytes`.
     unsent_bytes: usize,
+    /// The output that events with few watchers have made in this turn, and the number after the last of them that was
+    /// queued. Further ones must queue behind that, or they would deliver it out of turn.
+    burst_bytes: usize,
+    burst_end: u64,
 }
 
 struct Event {
@@ -79,6 +87,10 @@ impl EventQueue {
     #[inline]
     pub(super) fn memory_bytes(&self) -> usize {
         self.queued_bytes + self.unsent_bytes
+    }
+
+    pub(super) fn begin_turn(&mut self) {
+        self.burst_bytes = 0;
     }
 
     /// The events of this connection no longer wait for its turn.
@@ -214,11 +226,15 @@ impl Cnxns {
     }
 
     fn dispatch(&mut self, event: Event) {
-        let Some(watchers) = event.recipients.few() else {
-            self.events.queued_bytes += event.memory_bytes();
-            self.events.events.push_back(event);
-            return self.deliver_queued();
-        };
+        let Some(watchers) = event.recipients.few() else { return self.enqueue(event) };
+        if watchers.len() >= BURST_WATCHERS_MIN {
+            let queue = &mut self.events;
+            queue.burst_bytes += watchers.len() * event.frame.len();
+            if queue.burst_bytes > BURST_BYTES_MAX || queue.first < queue.burst_end {
+                queue.burst_end = queue.end() + 1;
+                return self.enqueue(event);
+            }
+        }
         for slot in watchers {
             self.deliver_events_to(*slot);
             if let Some(cnxn) = self.slots.at_mut(*slot)
@@ -229,6 +245,12 @@ impl Cnxns {
             }
         }
         event.count(watchers.len() as u64, &mut self.counters);
+    }
+
+    fn enqueue(&mut self, event: Event) {
+        self.events.queued_bytes += event.memory_bytes();
+        self.events.events.push_back(event);
+        self.deliver_queued();
     }
 
     #[inline(never)]

@@ -65,6 +65,7 @@ impl Cnxns {
     /// Begins a turn, and continues the work that earlier ones have left.
     pub fn run_deferred(&mut self) {
         self.work.renew();
+        self.events.begin_turn();
         if self.limits.deferred.must_send_events() {
             self.send_deferred();
         }

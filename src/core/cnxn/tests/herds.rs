@@ -304,9 +304,14 @@ fn the_watches_of_closed_connections_are_removed_before_new_ones_are_set() {
 
 #[test]
 fn events_are_sent_before_further_ones_are_delivered() {
-    let mut world = with_little_memory();
+    check_events(2 * EVENTS_AT_ONCE_MAX, 200);
+    check_events(40, 2000);
+}
+
+fn check_events(watchers: usize, name_bytes: usize) {
+    let mut world = World::new(Settings { deferred_bytes_max: 4 * LIMIT_BYTES, ..Settings::default() });
     let writer = world.client();
-    let herd = clients(&mut world, 2 * EVENTS_AT_ONCE_MAX);
+    let herd = clients(&mut world, watchers);
     for id in &herd {
         world.request(*id, 1, OpCode::AddWatch, |body| {
             body.put_string("/");
@@ -314,20 +319,20 @@ fn events_are_sent_before_further_ones_are_delivered() {
         });
     }
     for number in 0..300 {
-        world.create(writer, 1, &format!("/{number:0200}"));
+        world.create(writer, 1, &format!("/{number:0name_bytes$}"));
     }
     world.settle();
     let mut peak = 0;
     let mut received = 0;
     while world.cnxns.has_deferred_work() {
         world.cnxns.run_deferred();
-        peak = peak.max(world.cnxns.deferred_bytes().events);
+        peak = peak.max(world.cnxns.slots.iter().map(Cnxn::queued).sum());
         let ready: Vec<Slot> = world.cnxns.take_ready().collect();
         for slot in ready.into_iter().filter(|slot| *slot != writer.slot) {
             received += world.replies(CnxnId { slot, ..writer }).len();
         }
     }
     assert_eq!(received, 301 * herd.len());
-    assert!(peak < 4 * LIMIT_BYTES, "{peak}");
+    assert!(peak < 8 * LIMIT_BYTES, "{peak}");
     assert_eq!(world.cnxns.deferred_bytes(), DeferredBytes::default());
 }
