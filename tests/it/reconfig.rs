@@ -320,6 +320,32 @@ fn a_client_port_moves_and_connections_stay() {
 }
 
 #[test]
+fn a_line_without_an_address_keeps_the_bind_address() {
+    let mut e = Dynamic::run(&["participant"; 3]);
+    let leader = e.leader(&[1, 2, 3]);
+    let moved = leader % 3 + 1;
+    let (old, new) = (e.server(moved).address(), Port::free());
+    let line = e.line(moved, "participant").replace(&format!(";{old}"), &format!(";{}", new.number));
+    e.admin(leader).call(&reconfig(&[line], &[], -1)).ok();
+    let (_, version) = e.config(&[leader]);
+    e.wait_until_kept(moved, version);
+    let [bound, other] = ["127.0.0.1", "127.0.0.2"].map(|host| format!("{host}:{}", new.number));
+    let check = || {
+        wait_for("the new port", || try_ask(&bound, "srvr").filter(|answer| answer.contains("Mode: follower")));
+        assert!(Wire::try_dial(&other).is_none());
+    };
+    check();
+    e.server(moved).kill();
+    e.server(moved).spawn();
+    check();
+
+    e.server(moved).kill();
+    let output = program().arg("prepare-apache").arg(e.server(moved).config_path()).output().expect("it can be run");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && said.contains("Apache does not start with clientPortAddress"), "{said}");
+}
+
+#[test]
 fn a_reconfiguration_replaces_the_plain_port_by_a_secure_one() {
     let mut e = Dynamic::run(&["participant"; 3]);
     let id = e.leader(&[1, 2, 3]) % 3 + 1;

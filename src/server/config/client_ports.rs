@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use ringkeeper_core::zab::quorum::{HostPort, Member};
+use ringkeeper_core::zab::quorum::{Host, HostPort, Member};
 
 use super::ensemble::OwnLine;
 use super::error::{ConfigError, InvalidValue};
@@ -29,6 +29,12 @@ impl PortKind {
             PortKind::Plain => member.client.as_ref(),
             PortKind::Secure => member.secure_client.as_ref(),
         }
+    }
+
+    /// The bind address of this port in a member's line. A port without one is stored as `0.0.0.0:port`, also by
+    /// Apache, so that address counts as none.
+    pub fn host_in_line(self, member: &Member) -> Option<&Host> {
+        self.in_line(member).map(|address| &address.host).filter(|host| host.as_str() != "0.0.0.0")
     }
 
     /// The keys of the port and of its address.
@@ -56,18 +62,31 @@ impl Config {
             PortKind::Secure => self.secure_client_addr(),
         }
     }
+
+    /// The key that gives a bind address to a port in this member's line. Apache does not start with both.
+    pub fn address_key_beside_line(&self) -> Option<&'static str> {
+        let me = self.ensemble.as_ref()?.me();
+        let has_both = |kind: &PortKind| {
+            let is_bound = self.addr_of(*kind).is_some_and(|addr| addr.ip.is_some());
+            is_bound && kind.in_line(me).is_some() && kind.host_in_line(me).is_none()
+        };
+        let [_, address_key] = PortKind::ALL.into_iter().find(has_both)?.keys();
+        Some(address_key)
+    }
 }
 
 /// Like Apache, prefers the server's own line. Java does not look up a name for an address.
 pub(super) fn client_host(settings: &Settings, line: Option<&OwnLine>) -> String {
-    let in_line = line.and_then(|line| line.member.client.as_ref());
-    match in_line.map(|address| address.host.as_str()).or(settings.set_text("clientPortAddress")) {
+    let named = line.and_then(|line| PortKind::Plain.host_in_line(&line.member)).map(Host::as_str);
+    let in_line = line.and_then(|line| line.member.client.as_ref()).map(|address| address.host.as_str());
+    match named.or(settings.set_text("clientPortAddress")).or(in_line) {
         Some(host) if host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok() => String::new(),
         host => host.unwrap_or("0.0.0.0").to_owned(),
     }
 }
 
-/// The address of a port. If the line has it, its keys get the line's values.
+/// The address of a port. If the line has it, its keys get the line's values. A line with only the port leaves the
+/// bind address to the key.
 ///
 /// Errors: an address without a port, an unknown host, or keys that contradict the line of an ensemble's member.
 pub(super) fn read(
@@ -79,10 +98,14 @@ pub(super) fn read(
     let [port_key, address_key] = kind.keys();
     let host = settings.set_text(address_key).map(str::to_string);
     let own = addr_of_keys(settings, kind)?;
-    let Some((address, OwnLine { key, place, .. })) = line.and_then(|line| Some((kind.in_line(&line.member)?, line)))
+    let Some((address, OwnLine { key, place, member, .. })) =
+        line.and_then(|line| Some((kind.in_line(&line.member)?, line)))
     else {
         return Ok(own);
     };
+    if kind.host_in_line(member).is_none() && own.is_some_and(|own| own.port == address.port) {
+        return Ok(own);
+    }
     let wildcard = address.host.is_wildcard();
     let ip = if wildcard { None } else { Some(look_up(address.host.as_str(), place, key)?) };
     let of_line = ClientAddr { ip, port: address.port };

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Each file is replaced atomically: written under another name, flushed, and renamed; then the directory is flushed.
-//! zoo.cfg keeps its comments and the order of its lines, which Apache loses.
+//! zoo.cfg keeps its comments and the order of its lines, which Apache loses. If this server's line loses the bind
+//! address of a client port, or never had it, zoo.cfg keeps that in the port's keys.
 //!
 //! Source: `QuorumPeerConfig.writeDynamicConfig`, `editStaticConfig`, `backupOldConfig`.
 
@@ -17,9 +18,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
-use ringkeeper_common::properties::{self, SyntaxError};
+use ringkeeper_common::properties::{self, Properties, SyntaxError};
 use ringkeeper_core::types::ServerId;
-use ringkeeper_core::zab::quorum::{QuorumVerifier, QuorumView};
+use ringkeeper_core::zab::quorum::{Host, HostPort, Member, QuorumVerifier, QuorumView};
 use ringkeeper_storage::fs::files::sync_dir;
 
 use super::{Config, PortKind};
@@ -99,15 +100,62 @@ impl DynamicFiles {
         // Keep a symbolic link, and replace its target.
         let path = fs::canonicalize(&self.path).map_err(failed(&self.path))?;
         let dynamic = fs::canonicalize(dynamic).map_err(failed(dynamic))?;
-        let is_in_line = |kind: &PortKind| current.member(self.my_id).is_some_and(|me| kind.in_line(me).is_some());
-        let port_keys: Vec<&str> = PortKind::ALL.into_iter().filter(is_in_line).flat_map(PortKind::keys).collect();
         let before = properties::read(&path).map_err(failed(&path))?;
-        let after = edit(&before, &dynamic, &port_keys).map_err(|error| {
+        let after = self.edited(&before, &dynamic, current.member(self.my_id)).map_err(|error| {
             let what = format!("line {}: {}", error.line, error.what);
             failed(&path)(io::Error::new(ErrorKind::InvalidData, what))
         })?;
         if after == before { Ok(()) } else { replace(&path, &after) }
     }
+
+    /// The text of zoo.cfg for a configuration in which this server is `me`.
+    fn edited(&self, text: &[u8], dynamic: &Path, me: Option<&Member>) -> Result<Vec<u8>, SyntaxError> {
+        let file = properties::parse(text)?;
+        let previous = self.line_in(&file);
+        let mut port_keys = Vec::new();
+        let mut added = String::new();
+        for kind in PortKind::ALL {
+            let kept = address_to_keep(kind, &file, previous.as_ref(), me);
+            if kept.is_some() || me.is_some_and(|me| kind.in_line(me).is_some()) {
+                port_keys.extend(kind.keys());
+            }
+            if let Some(HostPort { host, port }) = kept {
+                let [port_key, address_key] = kind.keys();
+                added += &format!("{port_key}={port}\n{address_key}={}\n", host.as_str());
+            }
+        }
+        edit(text, dynamic, &port_keys, &added)
+    }
+
+    /// This server's line in zoo.cfg, or in the dynamic file that it names.
+    fn line_in(&self, file: &Properties) -> Option<Member> {
+        let dynamic = file.get("dynamicConfigFile").and_then(|path| properties::read(Path::new(path)).ok());
+        let dynamic = dynamic.and_then(|text| properties::parse(&text).ok());
+        let lines = dynamic.as_ref().unwrap_or(file).entries.iter().filter(|line| line.key.starts_with("server."));
+        lines.filter_map(|line| Member::parse(&line.key, &line.value).ok()).find(|member| member.id == self.my_id)
+    }
+}
+
+/// What the keys of a port must say, so that it keeps its bind address. `me` is `None` for a removed server, which may
+/// be added again.
+fn address_to_keep(
+    kind: PortKind,
+    file: &Properties,
+    previous: Option<&Member>,
+    me: Option<&Member>,
+) -> Option<HostPort> {
+    if me.is_some_and(|me| kind.host_in_line(me).is_some()) {
+        return None;
+    }
+    let port = kind.in_line(me.or(previous)?)?.port;
+    let [_, address_key] = kind.keys();
+    let of_key = file.get(address_key).map(|text| match text.trim_matches(['[', ']']) {
+        // As at a start.
+        "" => Host::new("127.0.0.1"),
+        host => Host::new(host),
+    });
+    let host = previous.and_then(|previous| kind.host_in_line(previous)).cloned().or(of_key)?;
+    (!host.is_wildcard()).then_some(HostPort { host, port })
 }
 
 /// The lines of a file, sorted as Apache sorts them.
@@ -118,8 +166,8 @@ fn lines(config: &QuorumVerifier, with_version: bool) -> String {
     lines.join("\n")
 }
 
-/// zoo.cfg without the lines that moved to the dynamic file, and with that file's name at the end.
-fn edit(text: &[u8], dynamic: &Path, port_keys: &[&str]) -> Result<Vec<u8>, SyntaxError> {
+/// zoo.cfg without the lines that moved to the dynamic file, and with `added` and that file's name at the end.
+fn edit(text: &[u8], dynamic: &Path, port_keys: &[&str], added: &str) -> Result<Vec<u8>, SyntaxError> {
     let moves = |key: &str| {
         ["server.", "group", "weight", "dynamicConfigFile", "peerType"].iter().any(|start| key.starts_with(start))
             || port_keys.contains(&key)
@@ -139,7 +187,7 @@ fn edit(text: &[u8], dynamic: &Path, port_keys: &[&str]) -> Result<Vec<u8>, Synt
         edited.push(b'\n');
     }
     let dynamic = properties::escape(&dynamic.to_string_lossy());
-    edited.extend_from_slice(format!("dynamicConfigFile={dynamic}\n").as_bytes());
+    edited.extend_from_slice(format!("{added}dynamicConfigFile={dynamic}\n").as_bytes());
     Ok(edited)
 }
 
@@ -211,7 +259,7 @@ mod tests {
 
     fn edited(text: &str, dynamic: &str, moves_client: bool) -> String {
         let port_keys = if moves_client { &PortKind::Plain.keys()[..] } else { &[] };
-        String::from_utf8(edit(text.as_bytes(), Path::new(dynamic), port_keys).unwrap()).unwrap()
+        String::from_utf8(edit(text.as_bytes(), Path::new(dynamic), port_keys, "").unwrap()).unwrap()
     }
 
     #[test]
@@ -278,6 +326,29 @@ mod tests {
         fs::set_permissions(&path, fs::Permissions::from_mode(0o604)).unwrap();
         DynamicFiles::new(&path, ServerId(1)).save(&QuorumView::new(members(1))).unwrap();
         assert_eq!(fs::metadata(beside(&path, ".dynamic.1")).unwrap().permissions().mode() & 0o777, 0o604);
+    }
+
+    #[test]
+    fn zoo_cfg_keeps_a_bind_address_that_the_line_lacks() {
+        let dir = TempDir::new();
+        let path = dir.write("zoo.cfg", "clientPort=1\nclientPortAddress=10.0.0.1\nserver.1=a:1:2\n");
+        let steps = [
+            ("server.1=a:1:2;7", "clientPort=7 clientPortAddress=10.0.0.1"),
+            ("server.1=a:1:2;8;[::1]:9", "clientPort=8 clientPortAddress=10.0.0.1"),
+            ("server.1=a:1:2;h:8;9", "secureClientPort=9 secureClientPortAddress=0:0:0:0:0:0:0:1"),
+            ("server.1=a:1:2;h:8;[::]:9", ""),
+            ("server.2=b:1:2;8", "clientPort=8 clientPortAddress=h"),
+            ("server.1=a:1:2;7;9", "clientPort=7 clientPortAddress=h"),
+        ];
+        for ((line, expected), version) in steps.into_iter().zip(1..) {
+            let view = QuorumView::new(QuorumVerifier::parse(line).unwrap().with_version(version));
+            for _ in 0..2 {
+                DynamicFiles::new(&path, ServerId(1)).save(&view).unwrap();
+                let text = fs::read_to_string(&path).unwrap();
+                let keys: Vec<&str> = text.lines().filter(|line| !line.starts_with("dynamicConfigFile")).collect();
+                assert_eq!(keys.join(" "), expected, "{line}");
+            }
+        }
     }
 
     /// As for a container, where zoo.cfg is often a mount of its own.

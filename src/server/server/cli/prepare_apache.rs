@@ -52,6 +52,13 @@ pub(super) fn prepare_apache(config: &Config, console: &mut Console<'_>) -> io::
 
 fn prepare(config: &Config) -> Result<Prepared, Box<dyn Error>> {
     let _lock = stopped::lock(config)?;
+    if let Some(key) = config.address_key_beside_line() {
+        return Err(format!(
+            "Apache does not start with {key}, because this server's line has a port without that address. Write the \
+             address into the line, with reconfig or in its file"
+        )
+        .into());
+    }
     let dirs = config.data_dirs();
     check_data_dirs(config)?;
     match for_apache::prepare(&dirs, config.snapshot.trust_empty, config.ensemble.is_some(), config.digest_enabled) {

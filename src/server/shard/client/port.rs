@@ -22,6 +22,8 @@ pub struct ClientPort {
     port: RefCell<MovingPort>,
     /// The address of the current socket. The client shards have one socket of each kind at a time.
     open: RefCell<Option<HostPort>>,
+    /// The bind address for a line that has only a port: the latest one.
+    host: RefCell<Option<Host>>,
     /// The address is in zoo.cfg and not in the server's line: a configuration without a client address does not change
     /// it.
     is_static: bool,
@@ -37,16 +39,17 @@ impl ClientPort {
         config: &Config,
         ordering_shard: Rc<OrderingShard>,
     ) -> ClientPort {
-        let in_line = kind.in_line(ensemble.me()).cloned();
-        let is_static = in_line.is_none();
+        let is_static = kind.in_line(ensemble.me()).is_none();
         let open = config.addr_of(kind).map(|addr| {
-            let host = addr.ip.map_or_else(|| "0.0.0.0".to_owned(), |ip| ip.to_string());
-            in_line.unwrap_or_else(|| HostPort { host: Host::new(&host), port: addr.port })
+            let ip = addr.ip.map_or_else(|| "0.0.0.0".to_owned(), |ip| ip.to_string());
+            let host = kind.host_in_line(ensemble.me()).cloned().unwrap_or_else(|| Host::new(&ip));
+            HostPort { host, port: addr.port }
         });
         ClientPort {
             kind,
             can_open: kind == PortKind::Plain || config.client_tls.is_some(),
             port: RefCell::new(MovingPort::new(open.iter().cloned().collect(), None)),
+            host: RefCell::new(open.as_ref().map(|open| open.host.clone())),
             open: RefCell::new(open),
             is_static,
             backlog: config.client_port_listen_backlog,
@@ -56,11 +59,18 @@ impl ClientPort {
 
     /// Moves the port to the address in the current configuration.
     pub fn follow(self: &Rc<Self>, me: &Member) {
-        let wanted = self.kind.in_line(me).cloned();
+        let mut wanted = self.kind.in_line(me).cloned();
         let word = self.kind.word();
         if wanted.is_none() && self.is_static {
             return;
         }
+        if self.kind.host_in_line(me).is_none()
+            && let Some(wanted) = &mut wanted
+            && let Some(host) = self.host.take()
+        {
+            wanted.host = host;
+        }
+        self.host.replace(wanted.as_ref().map(|wanted| wanted.host.clone()));
         if wanted.is_none() && self.open.borrow().is_some() {
             tracing::info!("Closed the {word} port: the ensemble's configuration no longer names one for this server");
         }
