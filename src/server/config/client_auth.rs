@@ -137,6 +137,7 @@ fn enforced_schemes(settings: &mut Settings, known: &BTreeSet<&str>) -> Result<V
 }
 
 pub(super) const LOGIN_FILE: &str = "java.security.auth.login.config";
+pub(super) const FIPS_MODE: &str = "fips-mode";
 pub(super) const DIGEST_MODULE: &str = "org.apache.zookeeper.server.auth.DigestLoginModule";
 /// Modules whose options have names and passwords. Kafka's package of Apache's server also has the second one.
 pub(super) const PASSWORD_MODULES: [&str; 2] =
@@ -193,7 +194,7 @@ fn login(
         let what = format!("the server's keys for Kerberos cannot be read: {file}: {cause}");
         return Err(refused(what, "keyTab=\"<file>\", with a key for zookeeper/<host>"));
     }
-    let users = keytab.is_none().then(|| users_with_super_password(settings, modules));
+    let mut users = keytab.is_none().then(|| users_with_super_password(settings, modules));
     if users.as_ref().is_some_and(|users| users.0.is_empty()) {
         let what = format!("section {section}: it contains no user, so no client can log in with a password");
         settings.warn(KeyLocation::File(path.clone()), what);
@@ -202,6 +203,16 @@ fn login(
         warn_of_readers(settings, path);
     }
     let names = principals::read(settings, properties, users.as_ref())?;
+    if settings.is_on(FIPS_MODE)
+        && let Some(users) = &mut users
+    {
+        users.0.clear();
+        let what = format!(
+            "{FIPS_MODE} = true forbids DIGEST-MD5, so the server refuses all users of section {section}. Use Kerberos, or \
+             remove the key"
+        );
+        settings.warn(settings.place(FIPS_MODE), what);
+    }
     let login = Login {
         users,
         super_users: super_users(settings).collect(),

@@ -5,7 +5,7 @@
 
 use ringkeeper_common::spelling::edit_distance;
 
-use super::values::{Kind, MAX_INT, MAX_LONG, MIN_INT};
+use super::values::{Fallback, Kind, MAX_INT, MAX_LONG, MIN_INT, meant_switch};
 
 mod table;
 
@@ -25,6 +25,8 @@ pub struct Key {
     pub description: &'static str,
     /// The syntax of a text that is parsed after [`Kind::check`], for the same page. Empty if `kind` says it all.
     syntax: &'static str,
+    /// For a switch about security: its value that protects. See [`Key::lost_protection`].
+    protects_if: Option<bool>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +75,7 @@ impl Support {
 
 impl Key {
     const fn new(name: &'static str, kind: Kind, default: &'static str, support: Support) -> Key {
-        Key { name, aliases: &[], kind, default, support, description: "", syntax: "" }
+        Key { name, aliases: &[], kind, default, support, description: "", syntax: "", protects_if: None }
     }
 
     const fn does(mut self, description: &'static str) -> Key {
@@ -89,6 +91,29 @@ impl Key {
     const fn also(mut self, aliases: &'static [&'static str]) -> Key {
         self.aliases = aliases;
         self
+    }
+
+    const fn protects_if(mut self, value: bool) -> Key {
+        self.protects_if = Some(value);
+        self
+    }
+
+    /// Why the server must not start with this value: Java reads it as "unprotected", and its author may have meant the
+    /// opposite. The server does not guess, because clients may rely on either effect.
+    pub(super) fn lost_protection(&self, value: &str) -> Option<String> {
+        let protecting = self.protects_if?;
+        let open = !protecting;
+        let Some(Fallback::Word(counts_as)) = self.kind.instead() else { return None };
+        let is_misread = self.kind.check(self.name, value).is_err() && counts_as.parse() == Ok(open);
+        let meant = meant_switch(if value.is_empty() { self.default } else { value });
+        if !is_misread || meant == Some(open) {
+            return None;
+        }
+        let name = self.name;
+        Some(format!(
+            "Apache reads this as {open}, which gives no protection. Write {name}={protecting}, or {name}={open} to keep \
+             that effect"
+        ))
     }
 
     pub(super) fn is_path(&self) -> bool {

@@ -10,7 +10,7 @@ use ringkeeper_core::auth::kerberos::{Keytab, MODULE as KERBEROS_MODULE, Tickets
 use ringkeeper_core::auth::quorum::{self, AcceptedCredentials, Account};
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 
-use super::client_auth::{self, DIGEST_MODULE, LOGIN_FILE, PASSWORD_MODULES};
+use super::client_auth::{self, DIGEST_MODULE, FIPS_MODE, LOGIN_FILE, PASSWORD_MODULES};
 use super::error::{ConfigError, KeyLocation};
 use super::settings::Settings;
 
@@ -51,6 +51,11 @@ pub(super) fn read(
     let accepted = accepted_credentials(server, &sections[server]).map_err(refused)?;
     let account = account(settings, learner, &sections[learner]).map_err(refused)?;
     let has_passwords = matches!(accepted, AcceptedCredentials::Users(_)) || matches!(account, Account::User { .. });
+    if has_passwords && settings.is_on(FIPS_MODE) {
+        let fips = settings.get(FIPS_MODE).expect("it is off by default");
+        let what = format!("it forbids DIGEST-MD5, with which the servers log in to each other by {}", path.display());
+        return Err(fips.invalid(what, format!("{FIPS_MODE}=false, or Kerberos between servers")));
+    }
     let account = settings.is_on(LEARNER).then_some(account);
     let login = quorum::Settings { accepted, required: settings.is_on(SERVER), account };
     if has_passwords {

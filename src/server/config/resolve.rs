@@ -470,12 +470,6 @@ fn effective(settings: &Settings, config: &Config) -> Vec<Effective> {
     };
     let mut effective = Vec::new();
     for key in keys::all() {
-        // Audits read this key from `system_properties`.
-        if key.name == "fips-mode" {
-            let (value, place) = settings.ineffective(key);
-            effective.push(Effective { key: key.name.to_string(), value: value.to_string(), place });
-            continue;
-        }
         if !key.support.is_honoured() {
             continue;
         }

@@ -209,6 +209,9 @@ fn loss(key: Option<&Key>, name: &str, value: &str) -> Option<Loss> {
             false => Loss::NoEffect("ringkeeper does not know this key"),
         });
     };
+    if let Some(why) = key.lost_protection(value) {
+        return Some(Loss::Refused(why));
+    }
     let is_valid = key.kind.check(name, value).is_ok();
     Some(match key.support {
         Support::NoEffect(why) => Loss::NoEffect(why),
@@ -241,6 +244,14 @@ mod tests {
         let running = running.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let found: Vec<String> = lost_options(&running, &path, &environment).iter().map(LostOption::advice).collect();
         assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn a_misread_security_option_of_the_running_server_is_named() {
+        let expected = "-Dzookeeper.ssl.crl=yes is not supported: Apache reads this as false, which gives no protection. \
+                        Write ssl.crl=true, or ssl.crl=false to keep that effect";
+        check("", "", &[("zookeeper.ssl.crl", "yes")], &[expected]);
+        check("ssl.crl=true", "", &[("zookeeper.ssl.crl", "yes")], &[]);
     }
 
     #[test]

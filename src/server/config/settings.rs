@@ -61,6 +61,8 @@ pub(super) struct Settings {
     members: Vec<(&'static str, Setting)>,
     /// Settings that ask for a missing feature. They may prevent the start.
     refused: Vec<(&'static Key, Setting)>,
+    /// Misread switches about security, by their name in the table. They prevent the start.
+    misread: BTreeMap<&'static str, ConfigError>,
     pub warnings: Vec<Warning>,
 }
 
@@ -92,6 +94,7 @@ impl Settings {
             single: BTreeMap::new(),
             members: Vec::new(),
             refused: Vec::new(),
+            misread: BTreeMap::new(),
             warnings: Vec::new(),
         };
         let mut unknown = Vec::new();
@@ -118,6 +121,11 @@ impl Settings {
     }
 
     fn take(&mut self, key: &'static Key, mut setting: Setting) -> Result<(), ConfigError> {
+        // A line overrides a Java option.
+        self.misread.remove(key.name);
+        if let Some(why) = key.lost_protection(&setting.value) {
+            self.misread.insert(key.name, setting.invalid(why, ""));
+        }
         // Pulsar has a copy of Apache's provider, with the same keys and metrics.
         let is_copy = is_foreign_class(key, &setting.value) && setting.value.ends_with(".PrometheusMetricsProvider");
         if let Err(bad) = key.kind.check(&setting.key, &setting.value)
@@ -216,8 +224,11 @@ impl Settings {
     /// Refuses settings without which the ensemble would be less safe, unless Apache ignores them on this server too.
     /// `has_secure_port`: a server line has a secure client port.
     ///
-    /// Errors: the first refused key, in the order of the file.
+    /// Errors: a misread switch about security, or else the first refused key, in the order of the file.
     pub fn refuse(&mut self, in_ensemble: bool, has_secure_port: bool) -> Result<(), ConfigError> {
+        if let Some((_, error)) = self.misread.pop_first() {
+            return Err(error);
+        }
         let set = |name: &str| self.single.get(name).is_some_and(|setting| !setting.value.is_empty());
         let by_tls = has_secure_port || set("secureClientPort") || set("client.portUnification");
         let between_servers = self.is_on("sslQuorum") || self.is_on("portUnification");
@@ -244,11 +255,6 @@ impl Settings {
     /// Whether the configuration selects Apache's Netty connections. Only these support TLS in Apache.
     pub fn has_netty(&self) -> bool {
         self.single.get("serverCnxnFactory").is_some_and(|factory| factory.value.contains("Netty"))
-    }
-
-    /// The value of a key without effect, or its default.
-    pub fn ineffective(&self, key: &'static Key) -> (&str, Option<KeyLocation>) {
-        self.single.get(key.name).map_or((key.default, None), |setting| (setting.shown(), Some(setting.place.clone())))
     }
 
     /// Sets an honoured key to its value from a server line or the dynamic file.

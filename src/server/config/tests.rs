@@ -145,6 +145,8 @@ fn one_server_line_is_standalone() {
     let client = |text: &str| parse(text).client_addr.map(|client| (client.ip, client.port));
     assert_eq!(client("server.1=h:1:2;127.0.0.1:7"), Some((Some([127, 0, 0, 1].into()), 7)));
     assert_eq!(client("server.1=h:1:2;7"), Some((None, 7)));
+    let loopback = Some((Some([127, 0, 0, 1].into()), 7));
+    assert_eq!(client("clientPort=7\nclientPortAddress=127.0.0.1\nserver.1=h:1:2;7"), loopback);
     assert_eq!(client("server.1=h:1:2;"), None);
     assert_eq!(client("clientPort=7\nclientPortAddress=0.0.0.0\nserver.1=h:1:2;7"), Some((None, 7)));
     assert_eq!(client("clientPort=0\nclientPortAddress=127.0.0.1"), Some((Some([127, 0, 0, 1].into()), 0)));
@@ -374,14 +376,14 @@ fn values_that_apache_accepts_cause_a_warning_with_the_value_in_effect() {
     check("enforceQuota=yes", "enforceQuota = yes: \"yes\" is neither `true` nor `false`; it counts as false");
     check("digest.enabled=", "digest.enabled = : \"\" is neither `true` nor `false`; it counts as false");
     check(
-        "admin.enableServer=False",
-        "admin.enableServer = False: \"False\" is neither `false` nor `true`; it counts as true",
+        "admin.enableServer=yes",
+        "admin.enableServer = yes: \"yes\" is neither `false` nor `true`; it counts as true",
     );
     check("skipACL=true", "skipACL = true: \"true\" is neither `yes` nor `no`; it counts as no");
     check("forceSync=false", "forceSync = false: \"false\" is neither `no` nor `yes`; it counts as yes");
     check("clientPortAddress=\nclientPort=2181", "clientPortAddress = : no address given; it counts as 127.0.0.1");
     // Features that this server does not have, and that Apache would not use either.
-    check("audit.enable=on", "audit.enable = on: \"on\" is neither `true` nor `false`; it counts as false");
+    check("audit.enable=off", "audit.enable = off: \"off\" is neither `true` nor `false`; it counts as false");
     check("authProvider.1=", "authProvider.1 =  has no effect: it is not the name of a class");
     check("authProvider.1=sasl", "authProvider.1 = sasl has no effect: it is not the name of a class");
     check("sslQuorum=true", "sslQuorum = true has no effect: only members of an ensemble use it");
@@ -403,14 +405,54 @@ fn values_that_apache_accepts_cause_a_warning_with_the_value_in_effect() {
         "admin.needClientAuth = true has no effect: neither admin.portUnification nor admin.forceHttps is true",
     );
 
-    let config = parse(
-        "digest.enabled=\nskipACL=true\nforceSync=No\nadmin.enableServer=False\nclientPortAddress=\nclientPort=1",
-    );
+    let config =
+        parse("digest.enabled=\nskipACL=true\nforceSync=No\nadmin.enableServer=yes\nclientPortAddress=\nclientPort=1");
     assert!(!config.digest_enabled && !config.skip_acl && config.log.force_sync && config.admin_server.is_some());
     assert_eq!(config.client_addr.unwrap().ip, Some([127, 0, 0, 1].into()));
     assert!(parse("admin.forceHttps=true").admin_server.is_none());
     assert_eq!(parse("minSessionTimeout=-5").min_session_timeout, Duration::ZERO);
     parse("initLimit=0\nobserverMasterPort=-1\nclientPortListenBacklog=-7\nautopurge.purgeInterval=2147483647");
+}
+
+#[test]
+fn a_security_switch_that_is_misread_as_open_stops_the_start() {
+    check(
+        "admin.enableServer=no",
+        "error: zoo.cfg:2: admin.enableServer = no: Apache reads this as true, which gives no protection. Write \
+         admin.enableServer=false, or admin.enableServer=true to keep that effect",
+    );
+    for (key, value, advised) in [
+        ("admin.enableServer", "False", false),
+        ("admin.enableServer", "false # closed", false),
+        ("admin.forceHttps", "1", true),
+        ("admin.needClientAuth", "\"true\"", true),
+        ("audit.enable", "on", true),
+        ("enforce.auth.enabled", "ture", true),
+        ("fips-mode", "yes", true),
+        ("sessionRequireClientSASLAuth", "yes", true),
+        ("ssl.clientHostnameVerification", "yes", true),
+        ("ssl.crl", "yes", true),
+        ("ssl.ocsp", "yes", true),
+        ("ssl.quorum.clientHostnameVerification", "yes", true),
+        ("ssl.quorum.crl", "yes", true),
+        ("ssl.quorum.hostnameVerification", "", true),
+        ("ssl.quorum.ocsp", "yes", true),
+    ] {
+        let found = outcome(&format!("dataDir=/d\n{key}={value}"));
+        assert!(found.starts_with("error: ") && found.contains(&format!("Write {key}={advised},")), "{found}");
+    }
+    // These err towards closed, or have the effect that they mean.
+    assert!(!parse("skipACL=true").skip_acl);
+    parse("allowSaslFailedClients=yes\nadmin.snapshot.enabled=no\nsessionRequireClientSASLAuth=no\naudit.enable=");
+
+    let scratch = TempDir::new();
+    let load = |lines: &str| {
+        let path = scratch.write("zoo.cfg", &format!("dataDir=/d\n{lines}"));
+        let flags = [("JVMFLAGS", "-Dzookeeper.admin.enableServer=no")];
+        Config::load(&path, &Environment::new(&flags, scratch.path(), &path)).map(|loaded| loaded.config)
+    };
+    assert!(load("").is_err());
+    assert!(load("admin.enableServer=false").unwrap().admin_server.is_none(), "the advised line overrides the option");
 }
 
 /// `check-config` fails for lines with another effect than they say.

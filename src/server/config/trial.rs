@@ -170,6 +170,20 @@ mod tests {
     use crate::config::PeerType;
 
     #[test]
+    fn a_misread_security_switch_is_named_and_the_trial_still_runs() {
+        let scratch = TempDir::new();
+        let members = "server.1=a:1:2\nserver.2=b:1:2\nserver.3=c:1:2\ninitLimit=5\nsyncLimit=2\n";
+        let path = scratch.write("zoo.cfg", &format!("admin.enableServer=no\n{members}"));
+        let environment = Environment::new(&[], scratch.path(), Path::new("/p"));
+        let original = Original::read(&path, &environment).unwrap();
+        scratch.write("myid", "100");
+        let error = original.with_data_dir(scratch.path()).err().unwrap().to_string();
+        assert!(error.contains("zoo.cfg:1: ") && error.contains("Write admin.enableServer=false"), "{error}");
+        let observer = Observer { id: ServerId(100), dir: scratch.path(), ports: [3, 4], clients: None, options: &[] };
+        original.for_observer(&original.members().unwrap().unwrap(), &observer).unwrap();
+    }
+
+    #[test]
     fn the_observer_shares_no_file_and_no_port_with_the_member() {
         let scratch = TempDir::new();
         let dynamic =

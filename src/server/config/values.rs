@@ -178,6 +178,16 @@ fn is_bool(value: &str) -> bool {
     value.eq_ignore_ascii_case("true") || value.eq_ignore_ascii_case("false")
 }
 
+/// What a person means by a switch that Java may read otherwise, such as `yes` or `"false" # closed`.
+pub(super) fn meant_switch(value: &str) -> Option<bool> {
+    let word = value.split('#').next().unwrap_or_default().trim().trim_matches(['"', '\'']);
+    match word.to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
+}
+
 /// Reads `2` as hours, and `30m` by its unit. A negative time is zero. Source: `Time.parseTimeInterval`.
 pub fn interval(text: &str) -> Option<Duration> {
     const UNITS_MS: [(&str, u64); 6] =

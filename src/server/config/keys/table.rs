@@ -2,7 +2,8 @@
 //!
 //! One entry for each key: `honoured(name, kind, default).does(description)`, `in_ensemble(…).does(…)`,
 //! `no_effect(…, why)`, `refused(…, why)` or `refused_in_ensemble(…, why)`. The reason is a clause that follows
-//! `<key> = <value> has no effect:` or `<key> = <value>:`. Add `.takes(syntax)` to a text that has a syntax.
+//! `<key> = <value> has no effect:` or `<key> = <value>:`. Add `.takes(syntax)` to a text that has a syntax, and
+//! `.protects_if(value)` to a switch about security.
 
 use Kind::{Bool, Choice, Cores, Decimal, Either, Flag, Host, Interval, Path, Port, Secret, Text, Word};
 use ringkeeper_core::zab::effect::LAST_COUNTER;
@@ -318,7 +319,7 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
 
     // Access.
     honoured("4lw.commands.whitelist", Text, "srvr").does("allowed four-letter words").takes("list, or `*`"),
-    honoured("admin.enableServer", Either("false", "true"), "true").does("enables the AdminServer"),
+    honoured("admin.enableServer", Either("false", "true"), "true").protects_if(false).does("enables the AdminServer"),
     honoured("admin.serverAddress", Host, "0.0.0.0").does("its bind address"),
     honoured("admin.serverPort", property(0, u16::MAX as i64, ""), "8080").does("its port"),
     honoured("admin.commandURL", Text, "/commands").does("prefix of its commands").takes("URL path"),
@@ -326,14 +327,14 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     no_effect("admin.httpVersion", any_property(""), "11", "the AdminServer speaks HTTP/1.1"),
     honoured("admin.portUnification", Flag, "false")
         .does("accepts HTTP and [HTTPS](security.md#the-adminserver-by-https)"),
-    honoured("admin.forceHttps", Flag, "false").does("accepts only HTTPS"),
-    honoured("admin.needClientAuth", Flag, "false").does("requires client certificates"),
+    honoured("admin.forceHttps", Flag, "false").protects_if(true).does("accepts only HTTPS"),
+    honoured("admin.needClientAuth", Flag, "false").protects_if(true).does("requires client certificates"),
     honoured("admin.rateLimiterIntervalInMS", property(0, MAX_INT, "ms; for snapshots μs"), "300000")
         .does("rate limit of `snapshot` and `restore`"),
     honoured("admin.snapshot.enabled", Flag, "true").does("allows [`snapshot`](backup.md#by-http)"),
     honoured("admin.restore.enabled", Flag, "true").does("allows `restore`"),
     no_effect("admin.*", Text, "", ADMIN),
-    honoured("audit.enable", Flag, "false").does("enables the [audit log](security.md#audit-log)"),
+    honoured("audit.enable", Flag, "false").protects_if(true).does("enables the [audit log](security.md#audit-log)"),
     honoured("audit.impl.class", Text, "org.apache.zookeeper.audit.Slf4jAuditLogger")
         .does("format of the audit log").takes("Slf4jAuditLogger"),
     honoured("DigestAuthenticationProvider.enabled", Flag, "true").does("enables the scheme `digest`"),
@@ -347,9 +348,9 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("IPAuthenticationProvider.usexforwardedfor", Flag, "false")
         .does("the AdminServer trusts the last address in `X-Forwarded-For`"),
     honoured("ensembleAuthName", Text, "").does("names for the scheme `ensemble`").takes("list"),
-    honoured("sessionRequireClientSASLAuth", Flag, "false")
+    honoured("sessionRequireClientSASLAuth", Flag, "false").protects_if(true)
         .does("requires SASL: earlier requests get error -124 and a closed connection"),
-    honoured("enforce.auth.enabled", Flag, "false").does("the same for `enforce.auth.schemes`"),
+    honoured("enforce.auth.enabled", Flag, "false").protects_if(true).does("the same for `enforce.auth.schemes`"),
     honoured("enforce.auth.schemes", Text, "").does("clients must use one of these").takes("list"),
     honoured("allowSaslFailedClients", Flag, "false").does("a client continues anonymously after failed SASL"),
     honoured("authProvider.*", AUTH_PROVIDERS, "").does("adds a [scheme](security.md#authentication-providers)"),
@@ -365,7 +366,7 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     // TLS, SASL and Kerberos.
     honoured("client.portUnification", Flag, "false").does("`clientPort` also accepts TLS"),
     no_effect("client.certReload", Flag, "true", STORES_FOLLOWED),
-    no_effect("fips-mode", Flag, "true", "host names are verified in both modes"),
+    honoured("fips-mode", Flag, "false").protects_if(true).does("[refuses DIGEST-MD5](security.md#logins-with-sasl)"),
     in_ensemble("ssl.quorum.keyStore.location", Text, "").does("keystore between servers").takes("path"),
     in_ensemble("ssl.quorum.keyStore.password", Secret, "").does("its password"),
     in_ensemble("ssl.quorum.keyStore.passwordPath", Text, "").does("its password file").takes("path"),
@@ -388,11 +389,11 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     in_ensemble("ssl.quorum.ciphersuites", Text, "all safe ones").does("allowed cipher suites").takes("list"),
     in_ensemble("ssl.quorum.clientAuth", Text, "need")
         .does("certificates of connecting servers").takes("need, want, none"),
-    in_ensemble("ssl.quorum.hostnameVerification", Flag, "true").does("verifies server names"),
-    in_ensemble("ssl.quorum.clientHostnameVerification", Flag, "true").does("also those of connecting servers"),
+    in_ensemble("ssl.quorum.hostnameVerification", Flag, "true").protects_if(true).does("verifies server names"),
+    in_ensemble("ssl.quorum.clientHostnameVerification", Flag, "true").protects_if(true).does("also those of connecting servers"),
     no_effect("ssl.quorum.allowReverseDnsLookup", Flag, "false", "the server never looks up a name by its address; a member may use the name of any server.N line"),
-    in_ensemble("ssl.quorum.crl", Flag, "false").does("checks CRL distribution points"),
-    in_ensemble("ssl.quorum.ocsp", Flag, "false").does("checks OCSP responders"),
+    in_ensemble("ssl.quorum.crl", Flag, "false").protects_if(true).does("checks CRL distribution points"),
+    in_ensemble("ssl.quorum.ocsp", Flag, "false").protects_if(true).does("checks OCSP responders"),
     refused_in_ensemble("ssl.quorum.context.supplier.class", Text, "", "Java classes cannot be loaded; remove the key"),
     in_ensemble("ssl.quorum.handshakeDetectionTimeoutMillis", any_property("ms; 0 or less: the default"), "5000")
         .does("timeout of the TLS handshake"),
@@ -416,11 +417,11 @@ in_ensemble("ringkeeper.dataGuard", Flag, "true").does("[a server that may have 
     honoured("ssl.clientAuth", Text, "need")
         .does("client certificates: required, verified if sent, or not requested").takes("need, want, none"),
     honoured("ssl.authProvider", Text, "x509").does("scheme of client certificates").takes("x509"),
-    honoured("ssl.clientHostnameVerification", Flag, "false").does("a client's certificate must contain its address"),
+    honoured("ssl.clientHostnameVerification", Flag, "false").protects_if(true).does("a client's certificate must contain its address"),
     no_effect("ssl.hostnameVerification", Flag, "true", "set ssl.clientHostnameVerification instead"),
     no_effect("ssl.allowReverseDnsLookup", Flag, "false", "the server never looks up a name by its address; the certificate must contain the client's address"),
-    honoured("ssl.crl", Flag, "false").does("checks CRL distribution points"),
-    honoured("ssl.ocsp", Flag, "false").does("checks OCSP responders"),
+    honoured("ssl.crl", Flag, "false").protects_if(true).does("checks CRL distribution points"),
+    honoured("ssl.ocsp", Flag, "false").protects_if(true).does("checks OCSP responders"),
     refused("ssl.context.supplier.class", Text, "", "Java classes cannot be loaded; remove the key"),
     no_effect("ssl.sslProvider", Text, "JDK", "ringkeeper has one TLS library").also(&["ssl.quorum.sslProvider"]),
     no_effect("ssl.handshakeDetectionTimeoutMillis", any_property("ms"), "5000", "a client always has 10 s for its handshake"),
