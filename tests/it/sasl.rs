@@ -289,9 +289,59 @@ fn a_configuration_that_is_shown_has_no_password() {
     let commands = ["configuration", "initial_configuration", "system_properties", "environment"];
     let mut shown = vec![ask(&server.address(), "conf"), ask(&server.address(), "envi"), server.printed()];
     shown.extend(commands.map(|command| asked(&admin, &format!("GET /commands/{command}")).1));
-    assert!(shown.iter().any(|text| text.contains(r#""zookeeper.fips-mode" : "true""#)), "audits read it");
+    assert!(shown.iter().any(|text| text.contains(r#""zookeeper.fips-mode" : "false""#)), "audits read it");
     for text in shown {
         assert!(!text.contains("secret"), "{text}");
+    }
+}
+
+#[test]
+fn fips_mode_refuses_passwords_of_clients_and_of_servers() {
+    assert_eq!(log_in(&mut server("fips-mode=false\n").client(), "bob", "bobsecret", None), 0);
+    let fips = server("fips-mode=true\nSASLAuthenticationProvider.superPassword=supersecret\n");
+    assert_eq!(log_in(&mut fips.client(), "bob", "bobsecret", None), AUTH_FAILED);
+    assert_eq!(log_in(&mut fips.client(), "super", "supersecret", None), AUTH_FAILED);
+    assert!(fips.printed().contains("fips-mode = true forbids DIGEST-MD5"));
+
+    let module = "org.apache.zookeeper.server.auth.DigestLoginModule required";
+    let sections =
+        format!("QuorumServer {{ {module} user_zk=a; }}; QuorumLearner {{ {module} username=zk password=a; }};");
+    let jaas = fips.dir.write("quorum.conf", &sections);
+    let settings =
+        format!("fips-mode=true\nquorum.auth.enableSasl=true\njava.security.auth.login.config={}\n", jaas.display());
+    let (code, printed) = Ensemble::new(3, 0, &settings).servers[0].start_in_vain();
+    assert!(code == Some(2) && printed.contains("fips-mode = true: it forbids DIGEST-MD5"), "{printed}");
+}
+
+/// A server with SASL refuses such a user's first attempt, and closes the connection.
+#[test]
+fn a_login_file_works_for_a_digest_user() {
+    for (server, has_sasl) in
+        [(Server::run(""), false), (server(""), true), (server("allowSaslFailedClients=true\n"), true)]
+    {
+        let mut owner = server.client();
+        owner.call(&auth("digest", b"owner:secret")).ok();
+        let own = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("auth", "") }]);
+        owner.call(&create_as(1, "/vault", Some(b"value"), &own, PERSISTENT)).ok();
+        let run = |mut command: std::process::Command, login: &str, words: &[&str]| {
+            let output =
+                command.arg("--login-file").arg(server.dir.write("login", login)).args(words).output().unwrap();
+            (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        };
+        let (code, said) = run(shell(&server.address()), "owner:secret", &["export", "/vault"]);
+        assert!(code == Some(0) && said.contains("value"), "{said}");
+        assert_eq!(said.contains("as a digest user"), has_sasl, "{said}");
+        assert_eq!(run(shell(&server.address()), "owner:wrong", &["get", "/vault"]).0, Some(1));
+
+        let latency = isolated_command(program_path("ringkeeper-latency"));
+        let load = ["--servers", &server.address(), "--prefix", "/vault/load", "--connections", "2", "--count", "10"];
+        let (code, said) = run(latency, "owner:secret", &load);
+        assert_eq!(code, Some(0), "{said}");
+
+        if has_sasl {
+            let said = run(shell(&server.address()), "bob:bobsecret", &["whoami"]).1;
+            assert!(said.contains("sasl: bob") && !said.contains("digest"), "the password is not sent: {said}");
+        }
     }
 }
 

@@ -23,7 +23,7 @@ const OPTIONS: [(&str, &str, &str); 8] = [
     ("client-configuration", "FILE", "A file of Java properties for clients. Also -client-configuration"),
     ("ca", "FILE", "Connect by TLS, and trust this certificate authority"),
     ("cert", "FILE", "The client certificate. Its key is in the same file, or in NAME.key for NAME.crt"),
-    ("login-file", "FILE", "Log in by SASL with the USER:PASSWORD in this file"),
+    ("login-file", "FILE", "Log in with the USER:PASSWORD in this file, by SASL or digest"),
     ("json", "", "Print the result of the command as one JSON object"),
 ];
 

@@ -162,7 +162,7 @@ Options:
   --ca FILE                    connect by TLS, and trust this CA certificate
   --cert FILE                  show the server this certificate; its key is in the same file, or in NAME.key for
                                NAME.crt
-  --login-file FILE            log in by SASL with the USER:PASSWORD in this file
+  --login-file FILE            log in with the USER:PASSWORD in this file, by SASL or digest
   --json                       print the result of COMMAND as one JSON object
   --generate bash|zsh|fish|man print the completion script for a shell, or the manual page
   -h, --help                   print this text

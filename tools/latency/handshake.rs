@@ -15,6 +15,8 @@ use ringkeeper_tools::secured::login::{Exchange, Login, Step};
 const ANSWER_BYTES_MAX: usize = 8 << 10;
 /// The xid of the tokens. Requests begin with 1.
 const TOKEN_XID: i32 = 0;
+/// The xid of an auth packet.
+const AUTH_XID: i32 = -4;
 
 #[derive(Default)]
 pub struct SessionHandshake {
@@ -23,8 +25,8 @@ pub struct SessionHandshake {
     login: Option<Login>,
     /// The server's host.
     host: String,
-    /// The session, with the login on it.
-    opened: Option<(ConnectResponse, Exchange)>,
+    /// The session, with the SASL exchange on it. A digest login has none.
+    opened: Option<(ConnectResponse, Option<Exchange>)>,
 }
 
 /// The next step after bytes of the server.
@@ -74,25 +76,38 @@ impl SessionHandshake {
         if is_refusal(&response) {
             return Ok(Next::Over(response));
         }
-        match self.login.clone() {
-            None => Ok(Next::Over(response)),
-            Some(login) => {
-                let (exchange, token) = Exchange::begin(&login, &self.host).map_err(|why| self.refused(&why))?;
-                self.opened = Some((response, exchange));
-                Ok(Next::Send(token_request(&token)))
-            }
-        }
+        self.log_in(response)
     }
 
-    fn on_token(&mut self, payload: &[u8], response: ConnectResponse, mut exchange: Exchange) -> io::Result<Next> {
+    fn log_in(&mut self, response: ConnectResponse) -> io::Result<Next> {
+        let Some(login) = &self.login else { return Ok(Next::Over(response)) };
+        if let Some(digest) = login.digest() {
+            self.opened = Some((response, None));
+            return Ok(Next::Send(digest_request(&digest)));
+        }
+        let (exchange, token) = Exchange::begin(login, &self.host).map_err(|why| self.refused(&why))?;
+        self.opened = Some((response, Some(exchange)));
+        Ok(Next::Send(token_request(&token)))
+    }
+
+    fn on_token(&mut self, payload: &[u8], response: ConnectResponse, exchange: Option<Exchange>) -> io::Result<Next> {
         let mut reader = Reader::new(payload);
         let header = ReplyHeader::decode(&mut reader).map_err(|error| invalid(&error.to_string()))?;
-        match exchange.on_reply(header.err, reader.rest()).map_err(|why| self.refused(&why))? {
+        let Some((login, mut exchange)) = self.login.as_ref().zip(exchange) else {
+            return match header.err {
+                0 => Ok(Next::Over(response)),
+                _ => Err(self.refused("the server refused the login")),
+            };
+        };
+        match exchange.on_reply(login, header.err, reader.rest()).map_err(|why| self.refused(&why))? {
             Step::Done => Ok(Next::Over(response)),
             Step::Send(token) => {
-                self.opened = Some((response, exchange));
+                self.opened = Some((response, Some(exchange)));
                 Ok(Next::Send(token_request(&token)))
             }
+            Step::Digest { is_closing: false } => self.log_in(response),
+            // The caller dials again.
+            Step::Digest { is_closing: true } => Err(io::Error::other("the server refused the login by SASL")),
         }
     }
 
@@ -114,6 +129,16 @@ fn token_request(token: &[u8]) -> Vec<u8> {
         out.put_int(TOKEN_XID);
         out.put_int(OpCode::Sasl as i32);
         out.put_buffer(Some(token));
+    })
+}
+
+fn digest_request(login: &[u8]) -> Vec<u8> {
+    framed(|out| {
+        out.put_int(AUTH_XID);
+        out.put_int(OpCode::Auth as i32);
+        out.put_int(0);
+        out.put_string("digest");
+        out.put_buffer(Some(login));
     })
 }
 

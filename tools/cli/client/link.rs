@@ -25,7 +25,7 @@ use ringkeeper_core::proto::client::{ConnectRequest, ConnectResponse, XID_PING};
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_core::types::{SessionId, Zxid};
 use ringkeeper_tools::address::{CONNECTION_LIMIT, is_closed_by_server};
-use ringkeeper_tools::secured::login::Exchange;
+use ringkeeper_tools::secured::login::{Exchange, Login};
 use ringkeeper_tools::secured::socket::Socket;
 use rustls::ClientConfig;
 
@@ -158,6 +158,8 @@ enum Lost {
     Session(String),
     /// Another server accepts writes.
     Better(String),
+    /// The server has refused SASL, and the login continues on a new connection. Requests keep waiting.
+    Login,
 }
 
 impl From<io::Error> for Lost {
@@ -220,7 +222,7 @@ pub struct Link {
 impl Link {
     pub fn new(
         address: super::Address,
-        options: Options,
+        mut options: Options,
         shared: Arc<Shared>,
         sink: Arc<dyn Sink>,
         inbox: mpsc::Receiver<Message>,
@@ -229,6 +231,8 @@ impl Link {
         let waker = Waker::new(poll.registry(), WAKE)?;
         let now = Instant::now();
         let timeout_ms = options.timeout_ms;
+        // These servers may know the user by another scheme than those of an earlier session.
+        options.access.login = options.access.login.map(|login| Login::new(login.section, login.with));
         let link = Link {
             poll,
             inbox,
@@ -555,6 +559,10 @@ impl Link {
                 (Level::Warn, format!("{why} ({})", self.causes_of_refusal()), false)
             }
             Lost::Closed(why) => (Level::Warn, why, false),
+            Lost::Login => {
+                self.phase = if self.is_closing { Phase::Over } else { Phase::Pausing { until: Instant::now() } };
+                return;
+            }
             Lost::Better(why) => (Level::Info, why, false),
             Lost::Session(why) => (Level::Warn, why, true),
         };

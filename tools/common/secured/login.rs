@@ -1,5 +1,8 @@
 //! Client side of SASL authentication, which precedes all requests on a new connection.
 //!
+//! A file with `USER:PASSWORD` may also name a user of the scheme `digest`. That scheme sends the password itself, so
+//! it is used only if the server has no SASL, or refuses the user there.
+//!
 //! Source: `ZooKeeperSaslClient`, `SaslServerPrincipal`.
 
 use std::fmt;
@@ -7,11 +10,13 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringkeeper_core::auth::digest_md5::{self, NONCE_BYTES, Response, Service};
 use ringkeeper_core::auth::gssapi::Initiator;
 use ringkeeper_core::auth::kerberos::Tickets;
 use ringkeeper_core::jute::Reader;
+use ringkeeper_core::proto::ErrorCode;
 use ringkeeper_security::gssapi::{Context, Library, Target};
 
 use crate::text;
@@ -22,9 +27,21 @@ pub struct Login {
     /// The section of the JAAS file, for messages. `None` for a file with the password.
     pub section: Option<String>,
     pub with: Credentials,
+    /// Whether SASL has failed for a file with the password. Clones share it, so that later connections skip SASL.
+    is_digest: Arc<AtomicBool>,
 }
 
 impl Login {
+    pub fn new(section: Option<String>, with: Credentials) -> Login {
+        Login { section, with, is_digest: Arc::default() }
+    }
+
+    /// The data of an auth packet for the scheme `digest`, if that has replaced SASL.
+    pub fn digest(&self) -> Option<Vec<u8>> {
+        let Credentials::Password { user, password } = &self.with else { return None };
+        self.is_digest.load(Ordering::Relaxed).then(|| format!("{user}:{password}").into_bytes())
+    }
+
     /// Reads a file with `USER:PASSWORD`.
     pub fn read(file: &Path) -> Result<Login, String> {
         let wrong = |why: &dyn fmt::Display| format!("{}: {why}", file.display());
@@ -32,7 +49,7 @@ impl Login {
         match text.lines().next().and_then(|line| line.trim_end_matches('\r').split_once(':')) {
             Some((user, password)) if !user.is_empty() && !text.trim_end().contains('\n') => {
                 let with = Credentials::Password { user: user.to_owned(), password: password.to_owned() };
-                Ok(Login { section: None, with })
+                Ok(Login::new(None, with))
             }
             _ => Err(wrong(&"expected one line with USER:PASSWORD")),
         }
@@ -96,6 +113,8 @@ pub enum Step {
     Send(Vec<u8>),
     /// The login has succeeded.
     Done,
+    /// SASL has failed. Log in with [`Login::digest`] instead, on a new connection if the server closes this one.
+    Digest { is_closing: bool },
 }
 
 impl Exchange {
@@ -113,11 +132,22 @@ impl Exchange {
     }
 
     /// Handles an answer with its error code and body. Errors say why the login has failed.
-    pub fn on_reply(&mut self, err: i32, body: &[u8]) -> Result<Step, String> {
+    pub fn on_reply(&mut self, login: &Login, err: i32, body: &[u8]) -> Result<Step, String> {
+        let token = Reader::new(body).buffer().ok().flatten();
+        // A server that requires SASL refuses with another code.
+        let is_closing = err == ErrorCode::AuthFailed.code();
+        if login.section.is_none() && (is_closing || err == 0 && token.is_none()) {
+            let has_sasl = is_closing || matches!(self, Exchange::Answered(_));
+            let was_digest = login.is_digest.swap(true, Ordering::Relaxed);
+            if has_sasl && !was_digest {
+                // The password may be wrong, which a digest login does not show.
+                eprintln!("The server refuses this login by SASL. Logging in as a digest user");
+            }
+            return Ok(Step::Digest { is_closing });
+        }
         if err != 0 {
             return Err("the server refused the login".to_owned());
         }
-        let token = Reader::new(body).buffer().ok().flatten();
         match (self, token) {
             (Exchange::Tickets(initiator), None) if initiator.is_complete() => Ok(Step::Done),
             (_, None) => Err("the server does not support logins, or refused this one".to_owned()),

@@ -33,7 +33,7 @@ const CA_BUNDLE_VARIABLE: &str = "SSL_CERT_FILE";
 pub struct Access {
     /// Set for TLS.
     pub tls: Option<Arc<ClientConfig>>,
-    /// The SASL login for each connection.
+    /// The login for each connection.
     pub login: Option<Login>,
 }
 
@@ -192,7 +192,7 @@ impl Sasl {
                 )));
             }
         };
-        Ok(Some(Login { section: Some(section), with }))
+        Ok(Some(Login::new(Some(section), with)))
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Target {
     /// Use TLS with this client certificate. Its key is in the same file, or in NAME.key for NAME.crt.
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Log in by SASL with the USER:PASSWORD in this file.
+    /// Log in with the USER:PASSWORD in this file: by SASL, or else as a digest user.
     #[arg(long, value_name = "FILE")]
     pub login_file: Option<PathBuf>,
     /// A Java properties file for clients, which can enable TLS and SASL. CLIENT_JVMFLAGS can do that too.

@@ -5,11 +5,15 @@ use ringkeeper_core::proto::client::ReplyHeader;
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_tools::secured::login::{Exchange, Login, Step};
 
-use super::{Link, Phase};
+use super::{Link, Lost, Phase};
 use crate::client::event::{EventKind, KeeperState, Level, State, WatchedEvent};
 
 impl Link {
     pub(super) fn begin_login(&mut self, login: &Login) {
+        if let Some(digest) = login.digest() {
+            self.put_auth("digest", Some(&digest));
+            return self.begin_requests();
+        }
         match Exchange::begin(login, &self.host) {
             Ok((exchange, token)) => self.put_token(&token, exchange),
             Err(why) => self.fail_to_log_in(&why),
@@ -25,17 +29,21 @@ impl Link {
     }
 
     /// Handles the reply to the last token.
-    pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) {
-        let Some((_, mut exchange)) = self.login.take() else { return };
-        match exchange.on_reply(header.err, body) {
+    pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) -> Result<(), Lost> {
+        let Some((_, mut exchange)) = self.login.take() else { return Ok(()) };
+        let Some(login) = self.options.access.login.clone() else { return Ok(()) };
+        match exchange.on_reply(&login, header.err, body) {
             Ok(Step::Send(token)) => self.put_token(&token, exchange),
             Ok(Step::Done) => {
                 let state = KeeperState::SaslAuthenticated;
                 self.sink.event(&WatchedEvent { state, kind: EventKind::None, path: None, zxid: -1 });
                 self.begin_requests();
             }
+            Ok(Step::Digest { is_closing: false }) => self.begin_login(&login),
+            Ok(Step::Digest { is_closing: true }) => return Err(Lost::Login),
             Err(why) => self.fail_to_log_in(&why),
         }
+        Ok(())
     }
 
     fn fail_to_log_in(&mut self, why: &str) {
