@@ -212,12 +212,45 @@ fn no_protected_value_reaches_the_target() {
 }
 
 #[test]
+fn no_hidden_name_reaches_the_target() {
+    let mut source = Server::run("");
+    let mut old = source.client();
+    let vault = create_as(OpCode::Create as i32, "/vault", None, &unreadable(), PERSISTENT);
+    old.call(&multi(&[vault, create("/vault/secret-1", None), create_ephemeral("/vault/secret-2")])).ok();
+    source.stop();
+    fs::remove_file(source.log_dir().join("snapshot.0")).unwrap();
+    source.start();
+    let mut old = Client::attach(&source.address(), old.session, &old.password).expect("it has not expired");
+    let writes = [
+        create("/vault/secret-1/secret-3-with-a-long-name", None),
+        set("/vault/secret-1", Some(b"x")),
+        create_ephemeral("/vault/secret-4"),
+        multi(&[create("/vault/secret-5", None), check("/vault/secret-1", 1), delete("/vault/secret-5", -1)]),
+        create("/later", None),
+        create("/later/secret-6", None),
+        set_acl("/later", &unreadable()),
+        create("/open", None),
+        create("/open/public", None),
+        Request::new(OpCode::CloseSession as i32, |_| {}),
+    ];
+    writes.iter().for_each(|write| assert_eq!(old.call(write).err, 0));
+
+    let (target, root) = replayed(&source.log_dir(), "--speed max");
+    assert!(has_logged(&target, "/open/public") && !has_logged(&target, "secret"));
+    let names = |path: &str| target.client().call(&children(&format!("{root}{path}"), false)).children().0;
+    let [filler] = &names("/vault")[..] else { panic!("the ephemerals are deleted") };
+    assert_eq!(names(&format!("/vault/{filler}"))[0].len(), "secret-3-with-a-long-name".len());
+    let (again, root) = replayed(&source.log_dir(), "--speed max");
+    assert_ne!(again.client().call(&exists(&format!("{root}/vault/{filler}"), false)).err, 0, "it confirms no guess");
+}
+
+#[test]
 fn an_acl_on_the_root_protects_values_also_if_the_replay_ends_before_it() {
     let of_root = Txn::SetData { path: "/".into(), data: Some(b"secret"[..].into()), version: 1 };
     let writes = Txn::Multi(vec![of_root, creation("/early", b"secret", 1)]);
     let source = two_transactions(&writes, &Txn::SetAcl { path: "/".into(), acl: unreadable(), version: 1 });
     let (target, _) = replayed(source.path(), "--duration 2");
-    assert!(has_logged(&target, "/early") && !has_logged(&target, "secret"));
+    assert!(has_logged(&target, "/copy-1/") && !has_logged(&target, "/early") && !has_logged(&target, "secret"));
 }
 
 #[test]

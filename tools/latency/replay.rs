@@ -40,8 +40,7 @@ use crate::worker::Recovery;
 
 /// Most unanswered requests of a paced replay. Later ones are sent late. Latencies count from the due times.
 const BACKLOG_MAX: usize = 100_000;
-const NOT_REPRODUCED: &str =
-    "reads, watches, ACLs, protected values, versions, sessions and their concurrency; all znodes are persistent";
+const NOT_REPRODUCED: &str = "reads, watches, ACLs, protected values and names, versions, sessions and their concurrency; all znodes are persistent";
 
 /// Errors mean that nothing was measured.
 pub fn run(options: &ReplayOptions) -> Result<(Run, Outcome), Box<dyn Error>> {
@@ -198,7 +197,7 @@ impl Replay<'_> {
         }
     }
 
-    /// Sends a request for each znode to all copies, parents first. `request` gets its path and its redacted value.
+    /// Sends a request for each znode to all copies, parents first. `request` gets its redacted path and value.
     /// Returns the number of znodes.
     fn for_each_znode(
         &self,
@@ -221,7 +220,7 @@ impl Replay<'_> {
             let path = String::from_utf8_lossy(path);
             if !is_internal(&path) {
                 let value = self.redaction.value(&path, znode.data(), znode.meta().mzxid);
-                pipeline.send_to_all(request(path.into_owned(), value, znode), BULK_OUTSTANDING, None)?;
+                pipeline.send_to_all(request(self.redaction.path(&path), value, znode), BULK_OUTSTANDING, None)?;
                 znodes += 1;
             }
         }

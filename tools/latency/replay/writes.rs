@@ -20,7 +20,7 @@ pub fn is_internal(path: &str) -> bool {
 pub struct Writes<'a> {
     redaction: &'a Redaction,
     root_bytes: usize,
-    /// The existing ephemerals. The end of a session does not list them in every log.
+    /// The existing ephemerals, by their paths on the target. The end of a session does not list them in every log.
     ephemerals: HashMap<SessionId, BTreeSet<String>>,
     owners: HashMap<String, SessionId>,
 }
@@ -35,7 +35,7 @@ impl<'a> Writes<'a> {
             let owner = znode.meta().owner.0;
             // The owners of containers and TTL znodes are no sessions, so they never end.
             if owner != 0 && !is_internal(&path) {
-                writes.add_ephemeral(&path, SessionId(owner));
+                writes.add_ephemeral(&redaction.path(&path), SessionId(owner));
             }
         }
         writes
@@ -64,16 +64,16 @@ impl<'a> Writes<'a> {
     }
 
     fn request(&mut self, txn: &Txn<'_>, path: &str, header: &TxnHeader) -> Option<Request> {
-        let owned = path.to_owned();
+        let owned = self.redaction.path(path);
         Some(match txn {
             Txn::Create { data, kind, .. } => {
                 if *kind == (CreateKind::Plain { ephemeral: true }) {
-                    self.add_ephemeral(path, header.session);
+                    self.add_ephemeral(&owned, header.session);
                 }
                 Request::Create(owned, self.redaction.value(path, data.as_deref(), header.zxid))
             }
             Txn::Delete { .. } => {
-                self.remove_ephemeral(path);
+                self.remove_ephemeral(&owned);
                 Request::Delete(owned)
             }
             Txn::SetData { data, .. } => Request::Set(owned, self.redaction.value(path, data.as_deref(), header.zxid)),
