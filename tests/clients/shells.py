@@ -18,8 +18,8 @@ watch events of each session, in the same order.
 Apache's shell prints events from a separate thread. That thread also completes `sync`, so a script uses this command to
 wait for all earlier events.
 
-Zxids, times and session ids differ between runs, so they are masked. Two documented differences are masked too: the
-version, and ringkeeper's additional commands in the usage text (docs/tools.md).
+Zxids, times and session ids differ between runs, so they are masked. Three documented differences are masked too: the
+version, ringkeeper's additional commands in the usage text, and its line about surplus arguments (docs/tools.md).
 
 --show prints the answers of Apache's shell, which helps to write a script.
 """
@@ -65,6 +65,7 @@ def mask(text):
     text = re.sub(r"zxid: [1-9]\d*", "zxid: ZXID", text)
     text = re.sub(r"(?m)^(ZooKeeper CLI version: 3\.9\.)\d+-\S+, built on .*$", r"\1VERSION", text)
     text = re.sub(r"(?m)^    and, beyond Apache's shell:\n(\t.*\n)*", "", text)
+    text = re.sub(r"(?m)^Too many arguments: .*\n", "", text)
     # Each server lists paths in its own order, so they are sorted.
     text = re.sub(r"(?m)^\[(/.*)\]$", lambda found: "[" + ", ".join(sorted(found[1].split(", "))) + "]", text)
     # The warnings of a JVM without a logger.

@@ -58,6 +58,7 @@ mod security;
 mod security_page;
 mod sessions;
 mod shell;
+mod shell_failures;
 mod shell_json;
 mod shell_limits;
 mod stalls;

@@ -67,14 +67,14 @@ fn deleteall_sizes_its_requests_by_bytes() {
 }
 
 #[test]
-fn only_under_apaches_name_a_failure_has_exit_code_0() {
+fn a_failure_has_exit_code_1_under_both_names() {
     let server = Server::run("");
     let no_deletes = AclList::new(vec![Acl { perms: perms::READ | perms::CREATE, id: Id::new("world", "anyone") }]);
     server.client().call(&multi(&[create_as(1, "/a", None, &no_deletes, PERSISTENT), create("/a/b", None)])).ok();
     for line in ["deleteall /a", "setAcl -R /a world:anyone:r", "setquota -n 5 /zookeeper/quota/x"] {
         let words: Vec<&str> = line.split(' ').collect();
         let codes = [shell, zk_cli].map(|program| run(program(&server.address()), &words).0);
-        assert_eq!(codes, [Some(1), Some(0)], "{line}");
+        assert_eq!(codes, [Some(1); 2], "{line}");
     }
     let (_, said) = run(shell(&server.address()), &["deleteall", "/a"]);
     assert!(said.contains("Deleted 0 of 2 znodes") && said.contains("Insufficient permission : /a/b"), "{said}");
@@ -99,7 +99,7 @@ fn a_queue_continues_in_order_after_an_import() {
     {
         let file = server.dir.write("export.json", text);
         let (code, said) = run(shell(&server.address()), &["import", file.to_str().expect("UTF-8"), root]);
-        assert_eq!((code, said.contains("is not restored")), (Some(0), warns), "{said}");
+        assert_eq!((code, said.contains("is not restored")), (Some(i32::from(warns)), warns), "{said}");
         assert_eq!(client.call(&children(root, false)).children().0, ["job-0000000003"]);
         assert_eq!(client.call(&create_sequential(&format!("{root}/job-"))).path(), format!("{root}/job-{next:010}"));
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use ringkeeper_common::spelling::edit_distance;
 use ringkeeper_core::proto::client::Acl;
 use sha1::{Digest as _, Sha1};
@@ -119,8 +120,11 @@ fn is_server(word: &str) -> bool {
 }
 
 /// A word as the user has to type it.
-fn quoted(word: &str) -> String {
-    if word.contains(char::is_whitespace) { format!("\"{word}\"") } else { word.to_owned() }
+pub fn quoted(word: &str) -> String {
+    if !word.contains(char::is_whitespace) {
+        return word.to_owned();
+    }
+    if word.contains('"') { format!("'{word}'") } else { format!("\"{word}\"") }
 }
 
 /// The hint for arguments that no server has seen: those in another order, and half-typed ones.
@@ -218,8 +222,7 @@ pub fn check_digest(acl: &Acl, perms: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let Some((user, digest)) = acl.id.id.split_once(':') else { return Ok(()) };
-    let base64 = base64::engine::general_purpose::STANDARD;
-    if base64.decode(digest).is_ok_and(|digest| DIGEST_BYTES.contains(&digest.len())) {
+    if is_digest(digest) {
         return Ok(());
     }
     Err(Failure::malformed(if digest == "x" {
@@ -228,9 +231,35 @@ pub fn check_digest(acl: &Acl, perms: &str) -> Result<(), Failure> {
              the permission a, and getAcl shows the digest"
         )
     } else {
-        let digest = base64.encode(Sha1::digest(&*acl.id.id));
+        let digest = digest_of(&acl.id.id);
         format!("A digest belongs in the place of {user}'s password: digest:{user}:{digest}:{perms}")
     }))
+}
+
+/// Refuses text after `auth:`. The server ignores it, and enters all logins of the session, such as an old password.
+pub fn check_auth(acl: &Acl, perms: &str) -> Result<(), String> {
+    let text = &acl.id.id;
+    if acl.id.scheme != "auth" || text.is_empty() {
+        return Ok(());
+    }
+    let entry = match text.split_once(':') {
+        Some((_, digest)) if is_digest(digest) => format!("digest:{text}:{perms}"),
+        Some((user, _)) => format!("digest:{user}:{}:{perms}", digest_of(text)),
+        None => format!("digest:{text}:PASSWORD:{perms}, and the shell prints the digest"),
+    };
+    Err(format!(
+        "The server ignores the text after auth:, so this is auth::{perms}, for all logins of this session. For one \
+         user, write {entry}"
+    ))
+}
+
+fn is_digest(text: &str) -> bool {
+    STANDARD.decode(text).is_ok_and(|digest| DIGEST_BYTES.contains(&digest.len()))
+}
+
+/// `login` is `USER:PASSWORD`.
+fn digest_of(login: &str) -> String {
+    STANDARD.encode(Sha1::digest(login))
 }
 
 #[cfg(test)]

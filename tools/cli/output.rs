@@ -19,6 +19,8 @@ pub struct Output {
     json: Option<Map<String, Value>>,
     /// Whether the current command prints its result itself.
     is_streamed: bool,
+    /// Whether the current command has continued after an error.
+    is_incomplete: bool,
     style: OutputStyle,
     colors: Colors,
     zone: TimeZone,
@@ -116,7 +118,14 @@ pub fn has_failed() -> bool {
 
 impl Output {
     pub fn new(is_json: bool, colors: Colors, style: OutputStyle) -> Output {
-        Output { json: is_json.then(Map::new), is_streamed: false, style, colors, zone: TimeZone::system() }
+        Output {
+            json: is_json.then(Map::new),
+            is_streamed: false,
+            is_incomplete: false,
+            style,
+            colors,
+            zone: TimeZone::system(),
+        }
     }
 
     pub fn is_json(&self) -> bool {
@@ -220,13 +229,22 @@ impl Output {
         }
     }
 
-    /// Handles an error that was already printed as text. Apache's shell then exits with 0, and so does `zkCli.sh`.
-    pub fn tolerate(&self, failure: Failure) -> Result<(), Failure> {
+    /// Handles an error that was already printed as text. Like Apache's shell, `zkCli.sh` continues with the command.
+    /// It still [counts as failed](Output::take_incomplete).
+    pub fn tolerate(&mut self, failure: Failure) -> Result<(), Failure> {
         match self.style {
             _ if self.is_json() => Err(failure),
-            OutputStyle::Apache => Ok(()),
+            OutputStyle::Apache => {
+                self.is_incomplete = true;
+                Ok(())
+            }
             OutputStyle::Own => Err(Failure::malformed("")),
         }
+    }
+
+    /// Whether an error was tolerated since the last call.
+    pub fn take_incomplete(&mut self) -> bool {
+        std::mem::take(&mut self.is_incomplete)
     }
 
     /// Prints an error in red on a terminal, or as the field `error`.

@@ -273,7 +273,10 @@ impl Shell {
 
     /// Executes a command and stores its exit code.
     pub fn command(&mut self, words: &[String]) -> Next {
-        let result = self.dispatch(words);
+        let mut result = self.dispatch(words);
+        if self.out.take_incomplete() && result.is_ok() {
+            result = Err(Failure::malformed(""));
+        }
         let next = match result {
             Ok(next) => {
                 self.exit = if next == Next::Quit { self.exit } else { 0 };
@@ -427,8 +430,11 @@ impl Shell {
         if self.out.is_json() {
             return self.dispatch(&words);
         }
-        // As in Apache's shell, the exit code is that of the `redo`.
-        Ok(self.command(&words))
+        match self.command(&words) {
+            // The error has been printed.
+            Next::More if self.exit != 0 => Err(Failure::malformed("")),
+            next => Ok(next),
+        }
     }
 
     fn show_history(&mut self) {

@@ -4,9 +4,11 @@ use std::error::Error;
 
 use ringkeeper_common::private_files;
 use ringkeeper_storage::offline::subtree;
+use ringkeeper_tools::acl::why_not_importable;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::Verdict;
-use ringkeeper_tools::offline::output::Out;
+use ringkeeper_tools::offline::output::{Out, printable_path};
+use ringkeeper_tools::terminal::one_line;
 
 use crate::at::walk_by_name;
 use crate::compare::is_ephemeral;
@@ -14,7 +16,7 @@ use crate::moment::Purpose;
 use crate::options::ExportOptions;
 
 pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
-    let (data_tree, verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Export)?;
+    let (data_tree, mut verdict) = options.at.state(&options.directory, options.log.as_deref(), Purpose::Export)?;
     let root = options.path.as_str();
     // These belong to the server.
     let is_internal = |path: &str| path == "/zookeeper" || path.starts_with("/zookeeper/");
@@ -40,6 +42,11 @@ pub fn run(options: &ExportOptions) -> Result<Verdict, Box<dyn Error>> {
         if is_ephemeral(znode.meta().owner) {
             ephemerals += 1;
             continue;
+        }
+        if let Some(why) = znode.acl().entries().and_then(why_not_importable) {
+            let path = printable_path(&path);
+            eprintln!("`import` will refuse the ACL of {path}: {}. Correct it in the export", one_line(&why));
+            verdict = Verdict::Found;
         }
         if znodes == 0 {
             out.text(&subtree::head(top))?;

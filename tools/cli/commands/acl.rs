@@ -45,8 +45,9 @@ pub fn open() -> Vec<Acl> {
 }
 
 /// Reads `scheme:id:perms[,…]`. Like Apache's shell, prints errors and skips the invalid entries. The server refuses an
-/// empty list. Ringkeeper's own form refuses the whole list, also with a password in the place of a digest.
-pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
+/// empty list. Ringkeeper's own form refuses the whole list, also with a password in the place of a digest, or with
+/// text after `auth:`.
+pub fn parse(text: &str, out: &mut Output) -> Result<Vec<Acl>, Failure> {
     let mut list = Vec::new();
     let mut errors = Vec::new();
     // Java drops empty parts at the end.
@@ -70,6 +71,7 @@ pub fn parse(text: &str, out: &Output) -> Result<Vec<Acl>, Failure> {
             && let Some(acl) = &acl
         {
             hints::check_digest(acl, &perms_text(acl.perms))?;
+            hints::check_auth(acl, &perms_text(acl.perms)).map_err(Failure::malformed)?;
         }
         list.extend(acl);
     }
@@ -128,6 +130,7 @@ fn get_acl(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> 
 fn set_acl(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
     let path = &args.arguments[1];
     let list = parse(&args.arguments[2], context.out)?;
+    context.check_surplus(&args.arguments, 3)?;
     let version = number(args, "v", -1i32, "an int")?;
     context.out.put("path", path.as_str());
     if !args.has("R") {
@@ -184,9 +187,11 @@ fn add_auth(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure>
         }
     }
     context.client.add_auth(&args.arguments[1], data);
-    if context.out.is_json() || !context.out.is_apaches() {
-        // The server sends no reply, unless it refuses the credentials and closes the connection.
-        context.client.check()?;
+    // The server sends no reply, unless it refuses the credentials and closes the connection.
+    match context.client.check() {
+        // Apache's shell prints only the event.
+        Err(error) if context.out.is_apaches() => context.out.tolerate(error.into())?,
+        checked => checked?,
     }
     context.out.put("scheme", args.arguments[1].as_str());
     Ok(())
@@ -222,7 +227,8 @@ mod tests {
     fn an_acl_is_read() {
         let colors = Colors { out: false, err: false };
         let parse = |text| {
-            super::parse(text, &Output::new(false, colors, OutputStyle::Apache)).expect("as text nothing is an error")
+            super::parse(text, &mut Output::new(false, colors, OutputStyle::Apache))
+                .expect("as text nothing is an error")
         };
         let list = parse("world:anyone:r,digest:bob:hash=:cdrwa,ip:::1:w");
         assert_eq!(
@@ -237,7 +243,7 @@ mod tests {
         assert_eq!(parse("garbage"), []);
         assert_eq!(parse("a:b"), []);
         for text in ["world:anyone:r,garbage", "world:anyone:rx"] {
-            assert!(super::parse(text, &Output::new(true, colors, OutputStyle::Apache)).is_err(), "{text}");
+            assert!(super::parse(text, &mut Output::new(true, colors, OutputStyle::Apache)).is_err(), "{text}");
         }
     }
 }

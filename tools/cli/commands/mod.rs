@@ -36,6 +36,22 @@ pub struct Context<'a> {
     pub is_input_taken: bool,
 }
 
+impl Context<'_> {
+    /// Handles the words after the last argument of a command that writes. Ringkeeper's own form refuses the command.
+    /// `zkCli.sh` runs it without them, as Apache's shell does, and then fails.
+    fn check_surplus(&mut self, arguments: &[String], used: usize) -> Result<(), Failure> {
+        if arguments.len() <= used {
+            return Ok(());
+        }
+        let failure = Failure::malformed(format!("Too many arguments: {}", arguments[used..].join(" ")));
+        if !self.out.is_apaches() {
+            return Err(failure);
+        }
+        self.out.note(&failure.text);
+        self.out.tolerate(failure)
+    }
+}
+
 /// The function that executes a command.
 pub type Run = fn(&mut Context<'_>, &ParsedArgs) -> Result<(), Failure>;
 

@@ -17,6 +17,7 @@ use crate::client::{Client, Error, Lists, Op, path};
 use crate::commands::acl;
 use crate::failure::Failure;
 use crate::flags::{self, Flag, ParsedArgs, switch, valued};
+use crate::hints;
 use crate::output::{base64, data_json, hex_dump, print_bytes};
 
 /// The longest time to live in ms, which has 40 bits (`EphemeralType.TTL.maxValue`).
@@ -196,6 +197,7 @@ fn create(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
     }
     let data = data.as_deref();
     let acl = rest.first().map_or_else(|| Ok(acl::open()), |text| acl::parse(text, context.out))?;
+    context.check_surplus(rest, 1)?;
     if args.has("p") {
         create_parents(context.client, &args.arguments[1], &acl)?;
     }
@@ -268,8 +270,12 @@ fn set(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
     // Apache's shell would write the first word alone.
     if args.arguments.len() > 3 && !context.out.is_apaches() {
         let data = args.arguments[2..].join(" ");
-        return Err(Failure::malformed(format!("Put data with blanks in quotes: set {path} \"{data}\"")));
+        return Err(Failure::malformed(match data.contains('"') && data.contains('\'') {
+            true => format!("Data with blanks and both kinds of quotes needs a file: set {path} -f FILE"),
+            false => format!("Put data with blanks in quotes: set {} {}", hints::quoted(path), hints::quoted(&data)),
+        }));
     }
+    context.check_surplus(&args.arguments, 3)?;
     let mut data = data_of(context, args)?.0.unwrap_or_default();
     if args.has("b") {
         // The program base64 wraps its lines.
@@ -327,6 +333,7 @@ pub fn from_base64(text: &str) -> Result<Vec<u8>, Failure> {
 fn delete(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failure> {
     let path = &args.arguments[1];
     check_deletable(context, path)?;
+    context.check_surplus(&args.arguments, 2)?;
     context.client.delete(path, number(args, "v", -1i32, "an int")?)?;
     context.out.put("deleted", path.as_str());
     Ok(())
@@ -344,6 +351,7 @@ fn delete_all(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failur
     let batch = number(args, "b", BATCH, "an int")?;
     let root = &args.arguments[1];
     check_deletable(context, root)?;
+    context.check_surplus(&args.arguments, 2)?;
     let tree = subtree(context.client, root, own_progress_of(context, root).named("Listing"))?;
     let mut progress = own_progress_of(context, root).named("Deleting");
     let mut deleted = 0;

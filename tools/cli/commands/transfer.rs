@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use ringkeeper_common::private_files;
 use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_storage::offline::subtree;
+use ringkeeper_tools::acl::why_not_importable;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::terminal::one_line;
 
@@ -175,6 +176,12 @@ fn write_export(client: &Client, root: &str, with_acl: bool, out: &mut impl Writ
             (Err(error), _) if error.is(code::NO_NODE) && depth > 0 => continue,
             (data, acl) => (data?, acl?.0),
         };
+        if with_acl && let Some(why) = why_not_importable(&acl) {
+            return Err(Failure::malformed(format!(
+                "`import` could not restore the ACL of {path}: {why}. Log in as a user with the permission a, by \
+                 `addauth` or --login-file, or leave out all ACLs with `export -A`"
+            )));
+        }
         let separator = if counts.znodes == 0 { subtree::head(root) } else { subtree::BETWEEN.to_owned() };
         let below = if root == "/" { &path } else { &path[root.len()..] };
         let path = if below == "/" { "" } else { below }.to_owned();

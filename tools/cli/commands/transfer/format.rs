@@ -25,6 +25,7 @@ use std::io::{self, BufRead as _, BufReader, Read};
 use ringkeeper_core::proto::client::Acl;
 use ringkeeper_core::proto::op::CreateMode;
 use ringkeeper_storage::snapshot::compression::Compression;
+use ringkeeper_tools::acl::is_masked;
 use ringkeeper_tools::text;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -34,6 +35,8 @@ use crate::client::path;
 use crate::commands::acl;
 use crate::commands::nodes::from_base64;
 use crate::failure::Failure;
+use crate::hints;
+use crate::output::perms_text;
 use crate::output::{acl_text, base64};
 
 const FORMAT: &str = "zookeeper-subtree";
@@ -220,18 +223,15 @@ fn parse_acl(list: &[Value]) -> Result<Vec<Acl>, String> {
         match acl::parse_entry(text) {
             (Some(acl), _) if is_masked(&acl) => Err(format!(
                 "{text} is masked, because the export was made without the ADMIN permission; -A imports without access \
-                 control lists"
+                 control lists, and opens new znodes to everybody"
             )),
-            (Some(acl), complaints) if complaints.is_empty() => Ok(acl),
+            (Some(acl), complaints) if complaints.is_empty() => {
+                hints::check_auth(&acl, &perms_text(acl.perms)).map(|()| acl)
+            }
             (_, complaints) => Err(format!("acl: {}", complaints.join(", "))),
         }
     };
     list.iter().map(parse).collect()
-}
-
-/// For a digest, a server shows `bob:x` to clients without the ADMIN permission.
-pub fn is_masked(acl: &Acl) -> bool {
-    acl.id.scheme == "digest" && acl.id.id.ends_with(":x")
 }
 
 /// An export as a file has it.

@@ -7,10 +7,11 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use ringkeeper_core::proto::client::{Acl, Id, Stat, perms};
 use ringkeeper_storage::offline::subtree::NOT_PRESERVED;
+use ringkeeper_tools::acl::is_masked;
 use ringkeeper_tools::counted::counted;
 use ringkeeper_tools::offline::progress::Progress;
 
-use super::format::{self, Node, is_masked};
+use super::format::{self, Node};
 use crate::client::error::code;
 use crate::client::{Client, Error, Op, PendingReply, path};
 use crate::commands::{Context, acl, sequence};
@@ -46,6 +47,7 @@ pub fn import(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failur
         let new: Vec<Target<'_>> = znodes.iter().filter(|znode| znode.path != "/").cloned().collect();
         create_all(context.client, &new, restore_counters).map(|created| (created, 0))
     };
+    let has_all_counters = warnings.is_empty();
     for warning in warnings {
         context.out.note(&warning);
         context.out.push("warnings", warning);
@@ -69,6 +71,9 @@ pub fn import(context: &mut Context<'_>, args: &ParsedArgs) -> Result<(), Failur
     context.out.put("path", root.as_str());
     context.out.put("created", created);
     context.out.put("set", set);
+    if !has_all_counters {
+        return context.out.tolerate(Failure::malformed("Not all counters of sequential names are restored"));
+    }
     Ok(())
 }
 
