@@ -6,11 +6,12 @@ groups:
   - name: ringkeeper
     rules:
       - alert: RingkeeperDown
-        expr: up{job="ringkeeper"} == 0
+        # A server that has left service discovery, such as a pending pod, has no `up`.
+        expr: up{job="ringkeeper"} == 0 or absent(up{job="ringkeeper"})
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} is down or unreachable"
+          summary: "{{ with $labels.instance }}{{ . }} is down or unreachable{{ else }}All servers are gone{{ end }}"
       - alert: RingkeeperServesNobody
         expr: ringkeeper_serving == 0
         for: 1m

@@ -39,6 +39,19 @@ tests:
               summary: b accepts no writes
               description: It is loading its data, or its ensemble has no leader. Its log says which.
 
+  - name: the last server leaves service discovery
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ringkeeper", instance="a"}', values: "1x10 stale"}
+      - {series: 'up{job="other", instance="b"}', values: "1x20"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: RingkeeperDown}
+      - eval_time: 13m
+        alertname: RingkeeperDown
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ringkeeper}
+            exp_annotations: {summary: All servers are gone}
+
   - name: a follower is connected, but its disk is full
     interval: 1m
     input_series:
