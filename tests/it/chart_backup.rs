@@ -3,10 +3,11 @@
 use std::fs;
 
 use ringkeeper_testkit::*;
+use rustix::fs::{FlockOperation, flock};
 
 use crate::admin_snapshots::{self, ADMIN, admin_of};
 use crate::backup::coverage::moment;
-use crate::tools::run;
+use crate::tools::{run, snapshot_tool, text};
 
 /// Runs in a mount namespace. `job DAY` makes a backup, and prints its exit code and the days that are left. `fill`
 /// gives all free space to a file.
@@ -120,6 +121,27 @@ fn the_restore_job_finds_the_day_that_covers_a_time() {
     assert_eq!(value(), Some(vec![1]));
     restore(&[("AT", &times[2]), ("DAY", "2027-03-01")], 0);
     assert_eq!(value(), Some(vec![3]));
+}
+
+#[test]
+fn a_second_run_leaves_the_files_of_the_first_alone() {
+    require!(Need::Program("bash"), Need::Program("flock"));
+    let jobs = Jobs { dir: Dir::new() };
+    let server = Server::run(ADMIN);
+    let unfinished = jobs.dir.write("backup/2027-03-01/copying/snapshot.0", "");
+    let day = unfinished.ancestors().nth(2).unwrap();
+    let locks = [day, day.parent().unwrap()].map(|dir| fs::File::open(dir).unwrap());
+    for lock in &locks {
+        flock(lock, FlockOperation::LockExclusive).unwrap();
+    }
+    assert!(jobs.run("backup.sh", 1, &server, &[], 2).contains("is in use by another backup"));
+    let said = run(snapshot_tool(&["backup", "-o", text(day), text(&server.log_dir())]));
+    assert!(said.code == Some(2) && said.err.contains("is in use by another backup"), "{}", said.err);
+    assert!(unfinished.exists());
+    for lock in &locks {
+        flock(lock, FlockOperation::Unlock).unwrap();
+    }
+    jobs.run("backup.sh", 1, &server, &[], 0);
 }
 
 #[test]

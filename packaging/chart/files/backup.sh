@@ -86,6 +86,12 @@ back_up() {
     ringkeeper-snapshot backup "${after[@]}" -o "$today" "$data"
 }
 
+# A Job that was created by hand can overlap a scheduled one, and would remove its unfinished day.
+exec 9<"$volume"
+if ! flock --nonblock 9; then
+    echo "$volume is in use by another backup"
+    exit 2
+fi
 find_days
 if [ -d "$today" ]; then is_new_day=false; else is_new_day=true; fi
 gap=
