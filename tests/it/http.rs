@@ -2,7 +2,7 @@
 //! compares the commands with Apache's.
 
 use std::io::{Read, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 
 use ringkeeper_testkit::*;
 
@@ -52,6 +52,22 @@ fn a_leader_tells_of_its_observers_and_proposals() {
             assert_eq!(sizes.is_some(), index == leader, "{body}");
             let is_after = |(_, rest): (&str, &str)| rest.contains("\n  },\n  \"node_count\" : ");
             assert!(sizes.is_none_or(is_after), "{body}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_closes_its_sending_side_gets_its_reply() {
+    let (_server, admin) = with_admin("");
+    for path in ["/commands/ruok", "/commands/monitor", "/health/ready"] {
+        for version in ["HTTP/1.0", "HTTP/1.1\r\nHost: x"] {
+            let mut stream = TcpStream::connect(&admin).unwrap();
+            stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+            stream.write_all(format!("GET {path} {version}\r\n\r\n").as_bytes()).unwrap();
+            stream.shutdown(Shutdown::Write).unwrap();
+            let mut reply = String::new();
+            stream.read_to_string(&mut reply).unwrap();
+            assert_eq!(reply.split(' ').nth(1), Some("200"), "{path} {version}: {reply}");
         }
     }
 }

@@ -274,6 +274,8 @@ async fn serve_one(
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())
+        // Clients such as `nc -N` close their sending side after the request.
+        .half_close(true)
         .header_read_timeout(idle)
         .max_buf_size(HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(connection), service);
