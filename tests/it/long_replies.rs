@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use ringkeeper_testkit::*;
 use serde_json::Value;
@@ -159,6 +160,34 @@ fn callers_of_a_long_dump_take_little_memory_also_if_they_do_not_read() {
     let dump: Value = serde_json::from_str(&dump).unwrap();
     let expiring = dump["expiry_time_to_session_ids"].as_object().unwrap().values();
     assert_eq!(expiring.map(|sessions| sessions.as_array().unwrap().len()).sum::<usize>(), 3);
+}
+
+/// The short reply is complete before the newline is sent, and the long one is not.
+#[test]
+fn a_word_whose_newline_arrives_separately_gets_its_whole_reply() {
+    let server = server();
+    let mut client = client(&server);
+    for watches in [40, 800] {
+        let paths: Vec<String> = (0..watches).map(|number| format!("/{number}-{}", "w".repeat(10_000))).collect();
+        for some in paths.chunks(40) {
+            client.call(&set_watches(0, &[], &some.iter().map(String::as_str).collect::<Vec<_>>(), &[])).ok();
+        }
+        let expected = reply(caller(&server.address(), "wchp"));
+        repeat("a newline before the server stops waiting for it", || {
+            let begin = Instant::now();
+            let mut caller = caller(&server.address(), "wchp");
+            caller.peek(&mut [0]).unwrap();
+            // Meanwhile the server fills the socket.
+            ask(&server.address(), "stat");
+            let sent = caller.write_all(b"\n");
+            if begin.elapsed() > Duration::from_secs(1) && watches == 40 {
+                return None;
+            }
+            sent.unwrap();
+            assert!(reply(caller) == expected, "{watches} watches");
+            Some(())
+        });
+    }
 }
 
 /// Each query waits for a tick of 100 ms. One query for each caller would outlast the timeout of their connections.

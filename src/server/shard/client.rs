@@ -4,6 +4,7 @@ pub mod budget_wakers;
 pub mod distributor;
 pub mod handshakes;
 pub mod inbox;
+mod lingering;
 pub mod logins;
 pub mod port;
 mod read_pacing;
@@ -38,6 +39,7 @@ use self::budget_wakers::BudgetWakers;
 use self::distributor::{ConnectionGuard, Distributor, NewCnxn, Protocol, ShardLoad};
 use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
+use self::lingering::Lingering;
 use self::read_pacing::ReadPacer;
 use self::read_quota::{COUNTED_PARTS_MAX, ReadQuota, ReadTicket, SHORT_READ_BYTES};
 use self::stream::ClientStream;
@@ -105,6 +107,7 @@ pub struct ClientShard {
     /// Operators' queries that need further steps, oldest first.
     queries: RefCell<VecDeque<ClientQuery>>,
     words: Words,
+    lingering: Lingering,
     /// Tokens for the task `logins`.
     tickets: Queue<Ticket>,
     inbox: RefCell<Inbox>,
@@ -150,6 +153,7 @@ impl ClientShard {
             number,
             queries: RefCell::default(),
             words: Words::default(),
+            lingering: Lingering::default(),
             tickets: Queue::default(),
             inbox: RefCell::default(),
             deferred_work: Notify::default(),
@@ -535,8 +539,10 @@ impl ClientShard {
             }
         };
         self.wakers.borrow_mut()[id.slot as usize] = None;
-        if why.is_ok() {
-            drop(stream.close().await);
+        match (&why, stream) {
+            (Ok(CloseReason::FourLetter), ClientStream::Socket(stream)) => self.lingering.close(stream),
+            (Ok(_), mut stream) => drop(stream.close().await),
+            (Err(_), _) => {}
         }
         why
     }

@@ -57,19 +57,29 @@ impl Stream {
 
     /// Closes both directions. With TLS, notifies the client first.
     pub async fn close(&mut self) -> io::Result<()> {
+        self.shutdown(Shutdown::Both).await
+    }
+
+    /// Closes the output, or both directions. With TLS, notifies the client first.
+    pub async fn shutdown(&mut self, how: Shutdown) -> io::Result<()> {
+        if let Stream::Secured(secured) = self
+            && secured.channel.end().is_ok()
+        {
+            // Do not wait for a client that reads nothing.
+            poll_fn(|cx| {
+                let _ = send(&mut secured.stream, &mut secured.channel, cx);
+                Poll::Ready(())
+            })
+            .await;
+        }
+        self.tcp().shutdown(how).await
+    }
+
+    /// The socket, without TLS.
+    pub fn into_tcp(self) -> TcpStream {
         match self {
-            Stream::Plain(stream) => stream.shutdown(Shutdown::Both).await,
-            Stream::Secured(secured) => {
-                if secured.channel.end().is_ok() {
-                    // Do not wait for a client that reads nothing.
-                    poll_fn(|cx| {
-                        let _ = send(&mut secured.stream, &mut secured.channel, cx);
-                        Poll::Ready(())
-                    })
-                    .await;
-                }
-                secured.stream.shutdown(Shutdown::Both).await
-            }
+            Stream::Plain(stream) => stream,
+            Stream::Secured(secured) => secured.stream,
         }
     }
 }
