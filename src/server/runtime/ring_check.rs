@@ -98,8 +98,9 @@ impl fmt::Display for RingUnavailable {
 
 impl std::error::Error for RingUnavailable {}
 
-/// Rings that keep the locked memory for shards that have not started yet. Since Linux 6.14, rings count against that
-/// limit. Optional buffers, of earlier shards or of another server of the user, would otherwise use it up.
+/// Rings that keep the locked memory for shards that have not started yet. Some kernels, from Linux 6.14 on, count
+/// rings against that limit. Optional buffers, of earlier shards or of another server of the user, would otherwise use
+/// it up.
 #[derive(Default)]
 pub struct ReservedRings(Vec<IoUring>);
 
