@@ -9,6 +9,8 @@ use ringkeeper_storage::log::segments;
 use ringkeeper_storage::meta::{identity, open_segments};
 use ringkeeper_testkit::*;
 
+use super::admin_snapshots::ADMIN;
+use super::shell::shell;
 use super::status::wait_for_status;
 
 fn wipe(server: &Server) {
@@ -54,6 +56,29 @@ fn a_member_without_its_last_segment_waits_for_the_one_with_the_writes() {
     ensemble.servers[2].spawn();
     ensemble.wait_until_all_serve();
     ensemble.assert_everywhere("/late", Some(b""));
+}
+
+#[test]
+fn a_member_that_returns_wiped_leaves_a_warning_and_an_event() {
+    const WARNING: &str = "This server has lost data: server ";
+    let mut ensemble = Ensemble::new(3, 0, ADMIN);
+    ensemble.servers[..2].iter_mut().for_each(Server::spawn);
+    ensemble.wait_for_leader_among(&[0, 1]);
+    for is_restart in [false, true] {
+        ensemble.servers[2].start();
+        assert!(!ensemble.servers[2].printed().contains(WARNING), "is_restart: {is_restart}");
+        wait_until_seen(&ensemble.servers[0], 3);
+        wait_until_seen(&ensemble.servers[1], 3);
+        ensemble.servers[2].kill();
+    }
+    wipe(&ensemble.servers[2]);
+    ensemble.servers[2].start();
+    let printed = ensemble.servers[2].printed();
+    assert_eq!(printed.lines().filter(|line| line.contains("WARN") && line.contains(WARNING)).count(), 1, "{printed}");
+    wait_for("the event", || {
+        let events = shell(&ensemble.servers[0].address()).args(["events", "--incidents"]).output().unwrap();
+        String::from_utf8_lossy(&events.stdout).contains(WARNING).then_some(())
+    });
 }
 
 #[test]

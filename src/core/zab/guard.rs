@@ -110,6 +110,8 @@ pub struct Guard {
     has_caught_up: bool,
     /// Whether it has heard of an ensemble that exists already.
     has_met_member: bool,
+    /// Whether it has logged that it lacks data which another member has seen here.
+    has_reported_loss: bool,
     /// Voters that last ran without the guard. Their directories may still have an id.
     unguarded: BTreeSet<ServerId>,
     voting: Voting,
@@ -174,6 +176,7 @@ impl Guard {
         if is_looking {
             let was_in_doubt = self.is_in_doubt();
             self.check_own_data(view);
+            self.report_loss();
             let poll = self.poll(view);
             let needs_doubted = !self.is_in_doubt() && poll.needs_doubted();
             let voting = if self.is_in_doubt() || poll.former.is_some() { poll.decide() } else { Voting::Free };

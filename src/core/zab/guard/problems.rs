@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::rules::Voting;
 use super::{Guard, IN_DOUBT_ZXID, TICK_MS, Verdict};
 use crate::proto::standing::{Standing, Trust};
-use crate::types::{Epoch, Instant, ServerId};
+use crate::types::{Epoch, Instant, ServerId, Zxid};
 use crate::zab::problem::{Problem, Wait};
 use crate::zab::quorum::{QuorumVerifier, QuorumView};
 
@@ -62,6 +62,27 @@ impl Guard {
         }
         let verdict = Verdict { abstains: self.voting == Voting::Abstains, problems };
         (std::mem::replace(&mut self.verdict, verdict) != self.verdict).then(|| self.verdict.clone())
+    }
+
+    /// Warns once if a member has seen this server with more data. Its directory may look like a new server's.
+    pub(super) fn report_loss(&mut self) {
+        if self.has_reported_loss || self.has_caught_up || !self.is_in_doubt() {
+            return;
+        }
+        let members = self.standings().filter(|(id, _)| !self.is_foreign(*id));
+        let mut sightings = members.filter_map(|(id, standing)| Some((id, standing.remembered?)));
+        let Some((member, seen)) = sightings.find(|(_, seen)| self.position.has_lost(*seen)) else { return };
+        drop(sightings);
+        self.has_reported_loss = true;
+        let now = match self.position.zxid {
+            zxid if zxid > Zxid::ZERO => format!("its data ends at {zxid}"),
+            _ => "it has none".to_owned(),
+        };
+        tracing::warn!(
+            "This server has lost data: server {member} has seen it serving at {}, and now {now}. It copies the data \
+             from a leader. Unless you have wiped or replaced its directory, check its disk and its mount",
+            seen.zxid
+        );
     }
 
     pub(super) fn problems(&self, now: Instant, view: &QuorumView, is_looking: bool) -> Vec<Problem> {
