@@ -6,7 +6,7 @@ use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
 use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
-use super::shell::shell;
+use super::shell::{json_of, shell};
 
 /// Waits until `status` at this server has this exit code and prints all of these texts.
 #[track_caller]
@@ -190,6 +190,36 @@ fn an_expired_certificate_that_is_pinned_is_only_a_remark() {
     wait_for_status(&ensemble.servers[0], 0, &["survives the loss of 1."]);
     let printed = ensemble.servers[0].printed();
     assert!(printed.contains("has expired. As in Java, it is trusted"), "{printed}");
+}
+
+/// Two of five members run, so there is no leader. The disk of the second has no room for a segment.
+#[test]
+fn a_full_disk_is_named_before_the_outage_and_each_running_member_has_its_role() {
+    require!(Need::FreeSpace, Need::Shell("unshare --map-root-user --mount mount -t tmpfs none /mnt"));
+    let mut ensemble = Ensemble::of((0..5).map(|_| Server::new("")));
+    let line = |at: usize| format!("{};{}\n", ensemble.line(at, "127.0.0.1"), ensemble.servers[at].address());
+    let lines: String = (0..5).map(line).collect();
+    for index in 0..2 {
+        ensemble.configure(index, &lines);
+    }
+    ensemble.servers[1].prelude = r#"exec unshare --map-root-user --mount sh -c \
+        'mount -t tmpfs -o size=8m none data && echo 2 >data/myid && exec "$@"' sh "$@""#;
+    ensemble.servers[..2].iter_mut().for_each(Server::spawn);
+    let full = &ensemble.servers[1];
+    wait_for_status(full, 1, &["Server 2 serves no clients."]);
+    let filler = format!("/proc/{}/cwd/data/filler", full.pid().as_raw_nonzero());
+    fs::write(filler, vec![1; 8 << 20]).expect_err("the disk is smaller");
+
+    for named in &ensemble.servers[..2] {
+        wait_for_status(
+            named,
+            1,
+            &["is full.", "Server 1 serves no clients.", "Server 2 serves no clients. Free space"],
+        );
+        let (status, _) = json_of(&named.address(), &["status"]);
+        assert_eq!(status["problems"][0]["what"], "Server 2: A data directory is full.", "{status}");
+        assert_eq!([&status["members"][0]["role"], &status["members"][1]["role"]], ["looking for a leader"; 2]);
+    }
 }
 
 #[test]

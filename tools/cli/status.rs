@@ -59,8 +59,8 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
     if let Some(view) = best_view(&statuses)
         && !view.has_leader()
     {
-        let with_leader = statuses_with_leader(view, &servers, tls);
-        statuses.extend(with_leader);
+        // Of equal views, the last one counts.
+        statuses = [statuses_of_others(view, &servers, tls), statuses].concat();
     }
     let view = best_view(&statuses);
     let Report { rows, summary, findings, members } = match view {
@@ -68,6 +68,7 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
         None => report_servers(out, &statuses, &servers, tls),
     };
     let (mut problems, remarks): (Vec<_>, Vec<_>) = findings.into_iter().partition(|it| it.finding.is_problem);
+    problems.sort_by_key(|it| it.finding.rank());
     if let Some(members) = members
         && !problems.is_empty()
     {
@@ -93,15 +94,32 @@ pub fn status(out: &mut Output, servers: &str, tls: Tls<'_>) -> Result<(), Failu
     }
 }
 
-/// The statuses of those other members of this ensemble that have a leader.
-fn statuses_with_leader(view: &EnsembleView, named: &[Server], tls: Tls<'_>) -> Vec<Status> {
+/// The statuses of the members of this ensemble that are not named.
+fn statuses_of_others(view: &EnsembleView, named: &[Server], tls: Tls<'_>) -> Vec<Status> {
     let others = view.members.iter().filter(|member| !member.is_this);
     let others: Vec<Server> = others.filter_map(|member| likely_client_port_of(member, named)).collect();
-    let first_addresses = |view: &EnsembleView| view.members.first().map(|member| member.addresses.clone());
-    let is_wanted = |other: &EnsembleView| other.has_leader() && first_addresses(other) == first_addresses(view);
     let mut statuses = fetch_statuses(&others, tls);
-    statuses.retain(|status| status.ensemble().is_some_and(is_wanted));
+    statuses.retain(|status| status.ensemble().is_some_and(|other| is_same_ensemble(view, other)));
     statuses
+}
+
+fn is_same_ensemble(one: &EnsembleView, other: &EnsembleView) -> bool {
+    one.members.first().map(|it| &it.addresses) == other.members.first().map(|it| &it.addresses)
+}
+
+/// The members of a view. Without a leader, they send each other nothing, so each has the row from its own status.
+fn members_of(view: &EnsembleView, statuses: &[Status]) -> Vec<Member> {
+    let mut members = view.members.clone();
+    if view.has_leader() {
+        return members;
+    }
+    let views = statuses.iter().filter_map(Status::ensemble).filter(|other| is_same_ensemble(view, other));
+    for own in views.flat_map(|other| &other.members).filter(|member| member.is_this) {
+        if let Some(member) = members.iter_mut().find(|member| member.id == own.id && !member.is_this) {
+            *member = Member { is_this: false, ..own.clone() };
+        }
+    }
+    members
 }
 
 /// The report by one member's view. `statuses` has all replies to `memb`.
@@ -117,7 +135,8 @@ fn report_ensemble(
             out.put(&name, value);
         }
     }
-    let mut members = view.members.clone();
+    let mut members = members_of(view, statuses);
+    out.put("members", json!(members));
     let mut summary = view.summary.clone();
     let mut findings: Vec<_> = view.problems.iter().chain(&view.remarks).map(ListedFinding::from_server).collect();
 

@@ -60,6 +60,9 @@ impl Concern {
     }
 }
 
+/// How the text of [`Finding::full_disk`] ends. Its kind is also that of a disk with little space.
+const IS_FULL: &str = " is full.";
+
 impl Finding {
     pub fn problem(kind: Concern, what: impl Into<String>, remedy: &str) -> Finding {
         Finding {
@@ -79,6 +82,18 @@ impl Finding {
     /// The remark that something could not be found out.
     pub fn unknown(what: impl Into<String>, remedy: &str) -> Finding {
         Finding { is_unknown: true, ..Finding::remark(Concern::Other, what, remedy) }
+    }
+
+    /// The problem that the disk of a directory has no room for another segment.
+    pub fn full_disk(dir: &str, remedy: &str) -> Finding {
+        Finding::problem(Concern::DiskSpace, format!("{dir}{IS_FULL}"), remedy)
+    }
+
+    /// The key that sorts findings by kind, the worst first. A full disk precedes the outages that it causes, so only
+    /// a danger to data comes before it.
+    pub fn rank(&self) -> impl Ord + use<> {
+        let is_full_disk = self.kind == Concern::DiskSpace && self.what.ends_with(IS_FULL);
+        if is_full_disk { (Concern::DataGuard, 1) } else { (self.kind, 0) }
     }
 
     pub fn problem_if(self, is_problem: bool) -> Finding {

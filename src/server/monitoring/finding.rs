@@ -6,7 +6,7 @@ use ringkeeper_common::status::Finding;
 
 /// The problems and the remarks, each with the worst first.
 pub(super) fn split(mut findings: Vec<Finding>) -> (Vec<Finding>, Vec<Finding>) {
-    findings.sort_by_key(|finding| finding.kind);
+    findings.sort_by_key(Finding::rank);
     // Several members may report the same.
     let mut seen = BTreeSet::new();
     findings.retain(|finding| seen.insert(finding.what.clone()));

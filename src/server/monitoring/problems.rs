@@ -61,7 +61,7 @@ impl Monitor {
         let findings = [
             hang,
             self.lost_writes(),
-            self.not_serving(sample.total.role),
+            self.not_serving(sample.total.role, disks),
             digest(sample.order.has_digest_mismatch, sample.order.counts.lasting_digest_mismatches()),
             crash_loop(telemetry.journal.restarts(), telemetry.start.elapsed()),
             certificates.max_by_key(|finding| finding.is_problem),
@@ -90,10 +90,13 @@ impl Monitor {
         Some(Finding::problem(Concern::DataGuard, what, &remedy))
     }
 
-    fn not_serving(&self, role: Option<&str>) -> Option<Finding> {
-        let without_leader = "It looks for a leader, and its log says why it finds none. Ask the other members too. \
-                              If most have lost their data, see \"When a majority is lost\" in docs/ensembles.md \
-                              before you start them.";
+    fn not_serving(&self, role: Option<&str>, disks: &[Disk]) -> Option<Finding> {
+        let without_leader = if disks.iter().any(|disk| disk.is_full(self.config.log.segment_bytes)) {
+            "Free space on its full disk first: see \"A full disk\" in docs/troubleshooting.md."
+        } else {
+            "It looks for a leader, and its log says why it finds none. Ask the other members too. If most have lost \
+             their data, see \"When a majority is lost\" in docs/ensembles.md before you start them."
+        };
         let (what, remedy) = match role {
             None if self.config.ensemble.is_none() => ("This server serves no clients.", "See its log."),
             None => ("This server serves no clients.", without_leader),
@@ -105,15 +108,17 @@ impl Monitor {
 
     fn disk_space(&self, disk: &Disk) -> Option<Finding> {
         let free = disk.free as f64 / disk.size.max(1) as f64;
-        let what = if disk.is_full(self.config.log.segment_bytes) {
-            format!("{} is full.", disk.dir)
-        } else if free < FREE_LOW && disk.free < FREE_AMPLE_BYTES + disk.used {
-            format!("{} has {:.0} % free.", disk.dir, 100.0 * free)
-        } else {
+        let is_full = disk.is_full(self.config.log.segment_bytes);
+        let is_low = free < FREE_LOW && disk.free < FREE_AMPLE_BYTES + disk.used;
+        if !is_full && !is_low {
             return None;
-        };
+        }
         let step = self.cleanup_advice(disk);
         let remedy = format!("{step}, or enlarge the disk: on a full one writes fail. Never delete ringlog.*.");
+        if is_full {
+            return Some(Finding::full_disk(&disk.dir, &remedy));
+        }
+        let what = format!("{} has {:.0} % free.", disk.dir, 100.0 * free);
         Some(Finding::problem(Concern::DiskSpace, what, &remedy))
     }
 
