@@ -90,6 +90,29 @@ fn reads_and_writes_are_shown_by_path_session_and_address() {
     assert!(shown().contains("sort by w writes") && shown().ends_with("\x1b[?1049l"), "{:?}", shown());
 }
 
+#[test]
+fn a_path_that_is_not_counted_has_no_rates() {
+    let server = Server::run(ADMIN);
+    let url = format!("http://{}", admin_of(&server));
+    let mut client = server.client();
+    for path in ["/a", "/a/b", "/a/b/c", "/a/b/c/d", "/a/b/c/d/e"] {
+        client.call(&create(path, None)).ok();
+    }
+    let printed = |words: &[&str]| {
+        let Output { stdout, stderr, .. } = top(&[&["--admin", &url, "--once"], words].concat());
+        String::from_utf8([stdout, stderr].concat()).unwrap()
+    };
+    let text = printed(&["--path", "/a/b/c/d/e"]);
+    assert!(text.starts_with("Servers count reads and writes only") && text.lines().count() == 1, "{text}");
+    let shown: Value = serde_json::from_str(&printed(&["--path", "/a/b/c/d/e", "--json"])).unwrap();
+    assert_eq!([&shown["writes_per_second"], &shown["reads_per_second"]], [&Value::Null; 2]);
+    assert!(printed(&["--path", "/a/b/c/d"]).contains(" writes and 0 reads"));
+    for pattern in ["/a/*", "/a/*/c"] {
+        let text = printed(&["--path", pattern]);
+        assert!(text.contains("--path takes no patterns"), "{text}");
+    }
+}
+
 /// Its host is down, or the server hangs.
 #[test]
 fn a_server_that_does_not_answer_delays_nothing() {

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory as _, Parser, ValueEnum};
 use ringkeeper_tools::admin_server::Connector;
+use ringkeeper_tools::path::pattern_note;
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -202,9 +203,14 @@ fn query_all(connector: &Connector, options: &TopOptions) -> Result<Activity, Fa
             }
         }
     });
-    let Some(all) = all else { return Err(Failure::malformed([&options.refusals[..], &missing].concat().join("\n"))) };
+    let note = pattern_note(&options.path);
+    let Some(all) = all else {
+        return Err(Failure::malformed([&options.refusals[..], &missing, note.as_slice()].concat().join("\n")));
+    };
     let is_too_deep = top.matches('/').count() > DEPTH_MAX.into();
-    Ok(Activity { missing, is_too_deep, ..all.below(chroot) })
+    let has_match = !all.paths.is_empty() || !all.failures.is_empty();
+    let pattern_note = if has_match { None } else { note };
+    Ok(Activity { missing, is_too_deep, pattern_note, ..all.below(chroot) })
 }
 
 fn query_one(connector: &Connector, server: &Endpoint, query: &str) -> Result<Activity, Box<dyn Error>> {
@@ -216,6 +222,7 @@ fn query_one(connector: &Connector, server: &Endpoint, query: &str) -> Result<Ac
         (200, Some(error)) if error.starts_with("Unknown command") => {
             Err("this server does not count who writes".into())
         }
+        (403, Some(error)) => Err(format!("{error}. If the server needs a login, add --login-file FILE").into()),
         (401 | 403, _) => Err("the server needs a login: add --login-file FILE".into()),
         (_, Some(error)) => Err(error.into()),
         (status, None) => Err(format!("unexpected answer with status {status}").into()),

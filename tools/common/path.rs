@@ -2,6 +2,8 @@
 
 use ringkeeper_core::tree::path::is_within;
 
+use crate::terminal::one_line;
+
 /// Checks a path like Apache's client.
 ///
 /// The server has equivalent rules (`ringkeeper_core::tree::path`). This function returns Apache's text, with the first
@@ -34,6 +36,12 @@ pub fn validate(path: &str) -> Result<(), String> {
         return Err(format!("Invalid path string \"{path}\" caused by {reason} @{at}"));
     }
     Ok(())
+}
+
+/// The remark for a `--path` that has selected nothing, if it looks like a pattern. `*` is valid in a znode's name.
+pub fn pattern_note(path: &str) -> Option<String> {
+    let note = || format!("--path takes no patterns: it selects the znode {} and all below it", one_line(path));
+    path.contains('*').then(note)
 }
 
 pub fn join(parent: &str, name: &str) -> String {

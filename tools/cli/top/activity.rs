@@ -30,6 +30,8 @@ pub struct Activity {
     pub missing: Vec<String>,
     /// Whether the path is deeper than the levels for which servers count reads and writes.
     pub is_too_deep: bool,
+    /// Set if the path has matched nothing, and looks like a pattern.
+    pub pattern_note: Option<String>,
 }
 
 /// The writes to one path that have failed with one error.
@@ -146,6 +148,7 @@ impl Activity {
             failures: rows("failures").map(failure).collect(),
             missing: Vec::new(),
             is_too_deep: false,
+            pattern_note: None,
         }
     }
 
@@ -240,6 +243,11 @@ impl Activity {
             row
         });
         let mut all = self.all.json();
+        if self.is_too_deep {
+            for rate in all.as_object_mut().into_iter().flat_map(|rates| rates.values_mut()) {
+                *rate = Value::Null;
+            }
+        }
         all["seconds"] = json!(self.seconds);
         all["counted"] = json!(self.counted);
         all["missing"] = json!(self.missing);
@@ -259,6 +267,9 @@ impl Activity {
         };
         all["failures"] = self.failures_by_rate().into_iter().map(failure).collect();
         all["is_too_deep"] = json!(self.is_too_deep);
+        if let Some(note) = &self.pattern_note {
+            all["hint"] = json!(note);
+        }
         all
     }
 }

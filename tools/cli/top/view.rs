@@ -15,24 +15,13 @@ const NAME_WIDTH: usize = 48;
 
 /// The whole text. `height` is the number of lines of a terminal with keys, which the text then explains.
 pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> String {
-    let Activity { seconds, all, paths, sessions, addresses, counted, limits, failures, missing, is_too_deep } =
-        activity;
-    let mut text = format!(
-        "{} writes and {} reads a second, in the last {seconds} s{}\n",
-        number(all.writes),
-        number(all.reads),
-        if *counted < 1.0 { format!(" (estimated from {:.0} % of them)", counted * 100.0) } else { String::new() }
-    );
+    let Activity { paths, sessions, addresses, limits, failures, missing, is_too_deep, pattern_note, .. } = activity;
+    let mut text = headline(activity) + "\n";
     if height.is_some() {
         text += "sort by w writes, r reads, b bytes; + and - for more or fewer levels; q ends\n";
     }
-    for server in missing {
-        text += &format!("{server}\n");
-    }
-    if *is_too_deep {
-        text += &format!(
-            "Servers count reads and writes only down to level {DEPTH_MAX}, with the chroot. Use a shorter path\n"
-        );
+    for remark in missing.iter().chain(pattern_note) {
+        text += &format!("{remark}\n");
     }
     let reached: Vec<_> = limits.iter().filter(|(_, limit)| limit.reached).take(LIMITS_MAX).collect();
     for (of, Limit { writes_per_second, .. }) in &reached {
@@ -43,14 +32,18 @@ pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> Strin
     let other_lines = text.lines().count() + 2 * tables + 1;
     let rows = height.map_or(ROWS_DEFAULT, |height| (height.saturating_sub(other_lines) / tables).max(1));
     let mut table = |name: &str, lines: Vec<(String, &Rates, String)>| {
+        if *is_too_deep {
+            return;
+        }
         let _ = writeln!(
             text,
             "\n{name:NAME_WIDTH$} {:>10} {:>10} {:>10} {:>10}",
             "writes/s", "bytes/s", "reads/s", "bytes/s"
         );
         for (name, rates, more) in lines.into_iter().take(rows) {
-            let [writes, written, reads, read] =
-                [rates.writes, rates.written_bytes, rates.reads, rates.read_bytes].map(number);
+            let writes = request_rate(rates.writes, rates.written_bytes);
+            let reads = request_rate(rates.reads, rates.read_bytes);
+            let [written, read] = [rates.written_bytes, rates.read_bytes].map(number);
             let name = shortened(&name);
             let line = format!("{name:NAME_WIDTH$} {writes:>10} {written:>10} {reads:>10} {read:>10}  {more}");
             let _ = writeln!(text, "{}", line.trim_end());
@@ -73,6 +66,25 @@ pub fn text(activity: &Activity, column: Column, height: Option<usize>) -> Strin
         let _ = writeln!(text, "{:NAME_WIDTH$} {rate:>10}  {error:20} {}", shortened(path), shortened(&failed.session));
     }
     text
+}
+
+fn headline(Activity { seconds, all, counted, is_too_deep, .. }: &Activity) -> String {
+    if *is_too_deep {
+        return format!(
+            "Servers count reads and writes only down to level {DEPTH_MAX}, with the chroot. Use a shorter path"
+        );
+    }
+    format!(
+        "{} writes and {} reads a second, in the last {seconds} s{}",
+        request_rate(all.writes, all.written_bytes),
+        request_rate(all.reads, all.read_bytes),
+        if *counted < 1.0 { format!(" (estimated from {:.0} % of them)", counted * 100.0) } else { String::new() }
+    )
+}
+
+/// Servers round rates to one decimal, so rare requests show only in their bytes.
+fn request_rate(requests: f64, bytes: f64) -> String {
+    if requests == 0.0 && bytes > 0.0 { "<0.1".to_owned() } else { number(requests) }
 }
 
 /// A number with at most six characters.
@@ -133,6 +145,12 @@ mod tests {
         let shown = text(&Activity::read(&json!({"limits": limits})), Column::Writes, Some(24));
         let expected = "\n/a has reached its limit of 100 writes a second\nip:10.0.0.9 has reached its limit of ";
         assert!(shown.contains(expected) && !shown.contains("/b"), "{shown}");
+    }
+
+    #[test]
+    fn a_low_rate_is_not_rounded_to_zero() {
+        let activity = Activity::read(&json!({"seconds": 60, "writes_per_second": 0.0, "bytes_per_second": 1.5}));
+        assert_eq!(headline(&activity), "<0.1 writes and 0 reads a second, in the last 60 s");
     }
 
     #[test]
