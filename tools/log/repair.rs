@@ -16,11 +16,11 @@ use ringkeeper_storage::history::fork;
 use ringkeeper_storage::log::segments::wait_for_writes;
 use ringkeeper_storage::open;
 use ringkeeper_storage::readers::{self, Item, LogFile, LogReader, Severity, Survey, Window, find_logs};
+use ringkeeper_tools::offline::verify::finding_line;
 use ringkeeper_tools::offline::{Verdict, print_line};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::options::RepairOptions;
-use crate::verify::finding_line;
 
 /// Most repairs in one run. Correcting checksums may reveal other damage, and cutting a file damage in later ones.
 const REPAIRS_MAX: u32 = 10_000;

@@ -13,7 +13,7 @@ use crate::moment::Moment;
 
 /// Reads, checks and compares snapshots of ringkeeper and of Apache ZooKeeper. Backs up and restores data.
 ///
-/// Snapshots may be compressed (.gz, .snappy) and of any size. `compare` needs about 150 bytes of memory for each
+/// Snapshots may be compressed (.gz, .snappy) and of any size. `compare` needs about 130 bytes of memory for each
 /// znode of A. `backup`, `at`, `restore` and `export` hold one whole tree in memory.
 ///
 /// Exit codes: 0 all is well; 1 something was found (corruption, differences); 2 the command could not run.
@@ -41,11 +41,13 @@ Examples:
 pub enum Command {
     /// Print all znodes, one per line, and the sessions.
     Dump(DumpOptions),
-    /// Check a snapshot: its checksums, the order of the znodes, and the digest of the tree.
+    /// Check a snapshot: its checksums, the order of the znodes, and the digest of the tree. Or check a whole backup.
     ///
-    /// If Apache wrote the snapshot during other writes, the digest cannot be checked. This is not corruption. To check
-    /// a whole backup, use `ringkeeper-log verify`.
-    Verify(FileOptions),
+    /// If Apache wrote the snapshot during other writes, the digest cannot be checked. This is not corruption.
+    ///
+    /// For a backup, the command does the same as `ringkeeper-log verify`: it checks each file, rebuilds each state in
+    /// memory, and prints the ranges that can be restored.
+    Verify(VerifyOptions),
     /// Count the znodes and bytes of each subtree.
     Summary(SummaryOptions),
     /// Print what was added, removed and changed from A to B.
@@ -96,13 +98,12 @@ pub struct DumpOptions {
     pub json: bool,
 }
 
-/// A file.
+/// Options of `verify`.
 #[derive(Args, Debug)]
-pub struct FileOptions {
-    /// The snapshot, or a directory, whose newest one is taken.
-    #[arg(value_parser = PathBufValueParser::new().try_map(snapshot_file))]
+pub struct VerifyOptions {
+    /// The snapshot, a backup, or another directory, whose newest snapshot is taken.
     pub file: PathBuf,
-    /// Print JSON.
+    /// Print JSON: one object for a snapshot, and JSON Lines for a backup.
     #[arg(long)]
     pub json: bool,
 }
@@ -144,6 +145,9 @@ pub struct CompareOptions {
     /// The new snapshot, in the same way.
     #[arg(value_parser = PathBufValueParser::new().try_map(snapshot_file))]
     pub b: PathBuf,
+    /// Compare only this znode and everything below it.
+    #[arg(long, value_name = "PREFIX", value_parser = znode, conflicts_with = "apache")]
+    pub path: Option<String>,
     /// Print only znodes whose data is this much longer or shorter than before; 0 prints every change.
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub bytes: u64,
@@ -308,7 +312,7 @@ pub struct ExportOptions {
 }
 
 /// A file, or the newest snapshot in a directory. Says which one that is, because it may be older than expected.
-fn snapshot_file(path: PathBuf) -> Result<PathBuf, String> {
+pub fn snapshot_file(path: PathBuf) -> Result<PathBuf, String> {
     newest_snapshot(&path, "at last", None)
 }
 

@@ -1,10 +1,13 @@
-//! `verify`: checks a snapshot.
+//! `verify`: checks a snapshot, or a whole backup.
 
 use std::error::Error;
+use std::path::Path;
 
 use ringkeeper_core::tree::CharsetDigests;
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::error::StorageError;
+use ringkeeper_storage::meta::coverage::is_backup;
 use ringkeeper_storage::readers::SnapshotReader;
 use ringkeeper_storage::snapshot;
 use ringkeeper_tools::counted::counted;
@@ -12,9 +15,10 @@ use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::human_bytes;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
+use ringkeeper_tools::offline::verify::verify;
 use serde_json::json;
 
-use crate::options::FileOptions;
+use crate::options::{VerifyOptions, snapshot_file};
 
 #[derive(Default)]
 struct Found {
@@ -25,15 +29,28 @@ struct Found {
     charsets: CharsetDigests,
 }
 
-pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
+pub fn run(options: &VerifyOptions) -> Result<Verdict, Box<dyn Error>> {
+    let path = &options.file;
+    let mut out = Out::stdout();
+    let verdict = if is_backup(&DataDirs::at(path, None))? {
+        verify(path, None, options.json, &mut out)?
+    } else {
+        let file = snapshot_file(path.clone()).map_err(|why| format!("{}: {why}", path.display()))?;
+        verify_snapshot(&file, options.json, &mut out)?
+    };
+    out.flush()?;
+    Ok(verdict)
+}
+
+fn verify_snapshot(file: &Path, is_json: bool, out: &mut Out) -> Result<Verdict, Box<dyn Error>> {
     let mut found = Found::default();
-    let mut reader = SnapshotReader::open(&options.file)?;
+    let mut reader = SnapshotReader::open(file)?;
     let corruption = match read(&mut reader, &mut found) {
         Ok(()) => None,
         Err(StorageError::Corrupt { offset, what, .. }) => Some((offset, what)),
         Err(error) => return Err(error.into()),
     };
-    let named = snapshot::of_name(&options.file).map(|(zxid, _)| zxid);
+    let named = snapshot::of_name(file).map(|(zxid, _)| zxid);
     // Whether the digest belongs to exactly this tree: by the name of the file, or by the value if the file was
     // renamed.
     let is_own =
@@ -49,10 +66,9 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
         (false, Some(_)) => "not checked: it belongs to another moment, and only a replay of the log can check it",
         (false, None) => "not recorded",
     };
-    let mut out = Out::stdout();
-    if options.json {
+    if is_json {
         out.json(&json!({
-            "file": options.file.display().to_string(),
+            "file": file.display().to_string(),
             "znodes": znodes,
             "data_bytes": data_bytes,
             "sessions": sessions,
@@ -63,7 +79,7 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
             "damage": corruption.as_ref().map(|(offset, what)| json!({ "offset": offset, "what": what })),
         }))?;
     } else {
-        let file = options.file.display();
+        let file = file.display();
         let znodes = counted(znodes, "znode");
         let sessions = counted(sessions, "session");
         out.line(&format!("{file}: {znodes}, {} of data, {sessions}", human_bytes(data_bytes)))?;
@@ -75,7 +91,6 @@ pub fn run(options: &FileOptions) -> Result<Verdict, Box<dyn Error>> {
             Some((offset, what)) => out.line(&format!("DAMAGE: {file} at byte {offset}: {what}"))?,
         }
     }
-    out.flush()?;
     Ok(if corruption.is_some() { Verdict::Found } else { Verdict::Fine })
 }
 

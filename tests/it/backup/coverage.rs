@@ -24,9 +24,12 @@ use crate::tools::{flip, golden};
 const LAST_WRITE_MS: i64 = 1_799_037_005_576;
 const COVERED_MS: i64 = 1_799_037_006_644;
 
+/// Both tools must say the same about a backup.
 #[track_caller]
 fn verify(dir: &str, code: i32) -> String {
-    run(isolated_command(program_path("ringkeeper-log")).args(["verify", dir]), code)
+    let said = run(isolated_command(program_path("ringkeeper-log")).args(["verify", dir]), code);
+    assert_eq!(tool(&["verify", dir], code), said);
+    said
 }
 
 fn copy_of_golden(name: &str) -> Dir {
@@ -80,6 +83,9 @@ fn verify_tells_a_loss_from_pruning() {
     let dir = copy_of_golden("backup-1");
     flip(&dir.path().join("coverage"), 20);
     assert!(verify(&path_in(&dir, ""), 1).contains("coverage at byte 0"));
+    let dir = copy_of_golden("backup-1");
+    flip(&dir.path().join("log.2"), 40);
+    assert!(verify(&path_in(&dir, ""), 1).contains("DAMAGE: "));
 }
 
 #[test]

@@ -1,13 +1,15 @@
-//! Shared parts of the offline tools: output, progress, times and exit codes.
+//! Shared parts of the offline tools: output, progress, times, exit codes, and the check of logs and backups.
 
 pub mod output;
 pub mod progress;
 pub mod times;
+pub mod verify;
 
 use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 
+use crate::path::pattern_note;
 pub use crate::print::print_line;
 pub use crate::size::human_bytes;
 use crate::terminal::shell_word;
@@ -47,5 +49,12 @@ pub fn znode(text: &str) -> Result<String, String> {
         "" if text.starts_with('/') => Ok(String::new()),
         path if path.starts_with('/') => Ok(path.to_owned()),
         _ => Err("expected the path of a znode that begins with /".to_owned()),
+    }
+}
+
+/// Explains on standard error why a `--path` may select nothing, if it looks like a pattern.
+pub fn warn_of_pattern(path: &str) {
+    if let Some(note) = pattern_note(path) {
+        eprintln!("{note}");
     }
 }

@@ -11,8 +11,9 @@ use ringkeeper_storage::meta::coverage::{Coverage, CoveredRange};
 use ringkeeper_storage::readers::{FileSurvey, LogFile, Severity, Survey, Window, check_snapshot};
 use ringkeeper_storage::snapshot;
 use ringkeeper_storage::timeline::{PointInTime, Range, Timeline};
-use ringkeeper_tools::offline::times;
 use serde_json::{Value, json};
+
+use crate::offline::times;
 
 /// A range of states that can be restored, with its times in ms since 1970.
 pub struct Restorable {
