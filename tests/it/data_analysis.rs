@@ -1,5 +1,14 @@
 //! The tools' reports about data: the paths that fill the log, the largest znodes, ephemerals, and failed writes.
 
+use std::fs;
+use std::io::Read as _;
+use std::process::{Command, Stdio};
+
+use ringkeeper_core::proto::client::AclList;
+use ringkeeper_core::proto::txn::{CreateKind, Txn, TxnHeader};
+use ringkeeper_core::tree::DataTree;
+use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::types::{SessionId, WallMs, Zxid};
 use ringkeeper_testkit::*;
 use serde_json::{Value, json};
 
@@ -37,6 +46,116 @@ fn stats_shows_the_path_that_fills_the_log() {
     assert_eq!(paths(&["--top", "1", "--sort", "bytes"]), usual[20..]);
     let table = ends_with(0, log_tool(&["stats", text(&dir)]));
     assert!(table.contains("  /state\n") && table.contains("… and 10 more"), "{table}");
+}
+
+#[test]
+fn the_filters_of_stats_apply_to_every_table() {
+    let server = Server::run("");
+    let mut client = server.client();
+    for request in [
+        create("/a", None),
+        create("/b", None),
+        create_ephemeral("/a/e"),
+        create_ephemeral("/b/e"),
+        multi(&[create("/a/x", None), create("/c", None), delete("/a/x", -1)]),
+        CLOSE_SESSION,
+    ] {
+        client.call(&request).ok();
+    }
+    let dir = server.log_dir();
+    for (filter, transactions, paths) in [
+        (["--path", "/a"], 4, &[("/a", 5)][..]),
+        (["--type", "delete"], 2, &[("/a", 2), ("/b", 1)]),
+        (["--type", "multi"], 1, &[("/a", 2), ("/c", 1)]),
+        (["--to", "2"], 2, &[("/a", 1)]),
+    ] {
+        let stats = &lines(&ends_with(0, log_tool(&[&["stats", "--json", text(&dir)][..], &filter].concat())))[0];
+        let rows = stats["paths"].as_array().unwrap().iter();
+        let rows: Vec<_> =
+            rows.map(|row| (row["name"].as_str().unwrap(), row["transactions"].as_u64().unwrap())).collect();
+        assert_eq!(rows, paths, "{filter:?}");
+        assert_eq!(stats["transactions"], transactions, "{filter:?}");
+        let flushed = stats["flush"]["count"].as_f64().unwrap() * stats["flush"]["mean"].as_f64().unwrap();
+        assert_eq!(flushed.round(), f64::from(transactions), "{filter:?}");
+    }
+    let dumped = lines(&ends_with(0, log_tool(&["dump", "--json", "--from", "5", text(&dir)])));
+    let deleted: Value = dumped.iter().map(|line| line["deleted"].clone()).collect();
+    assert_eq!(deleted, json!([null, ["/a/x"], ["/a/e", "/b/e"]]));
+}
+
+#[test]
+fn a_path_that_looks_like_a_pattern_and_matches_nothing_is_explained() {
+    let server = Server::run(ADMIN);
+    write_all(&mut server.client(), ["/app", "/app/a", "/*", "/*/a"].map(|path| create(path, None)));
+    snapshot(&admin_of(&server));
+    let dir = server.log_dir();
+    let dir = text(&dir);
+    let is_explained = |mut command: Command, path: &str| {
+        command.args(["--path", path]);
+        run(command).err.contains("--path takes no patterns")
+    };
+    let commands = || {
+        let of_log = ["dump", "stats"].map(|name| log_tool(&[name, dir]));
+        let of_snapshot = ["dump", "summary", "export"].map(|name| snapshot_tool(&[name, dir]));
+        of_log.into_iter().chain(of_snapshot).chain([snapshot_tool(&["compare", dir, dir])])
+    };
+    for (path, expected) in [("/app/*", true), ("/*", false), ("/absent", false)] {
+        for command in commands() {
+            let described = format!("{command:?} {path}");
+            assert_eq!(is_explained(command, path), expected, "{described}");
+        }
+    }
+    assert!(is_explained(snapshot_tool(&["at", "last", dir]), "/app/*"));
+}
+
+/// Writes a snapshot with these znodes into `dir`.
+fn snapshot_with(dir: &Dir, paths: impl IntoIterator<Item = String>) -> String {
+    let mut data_tree = DataTree::new();
+    for (path, number) in paths.into_iter().zip(1..) {
+        let header = TxnHeader { session: SessionId(1), cxid: 1, zxid: Zxid(number), time: WallMs(number) };
+        let kind = CreateKind::Plain { ephemeral: false };
+        let path = path.into();
+        let txn = Txn::Create { path, data: None, acl: AclList::OPEN, kind, with_stat: false, parent_cversion: -1 };
+        data_tree.apply(&header, &txn);
+    }
+    let written = ringkeeper_storage::snapshot::write(dir.path(), &SnapshotSource::of(&data_tree, true), |_| {});
+    text(&written.unwrap().path).to_owned()
+}
+
+#[test]
+fn compare_takes_a_subtree() {
+    let dir = Dir::new();
+    let old = snapshot_with(&dir, ["/same", "/app", "/app/old"].map(str::to_owned));
+    let new = snapshot_with(&dir, ["/same", "/app", "/app/new", "/application"].map(str::to_owned));
+    let compare = |path, code| ends_with(code, snapshot_tool(&["compare", "--path", path, &old, &new]));
+    assert_eq!(
+        compare("/app", 1),
+        "added /app/new (0 bytes)\nremoved /app/old (0 bytes)\n1 added, 1 removed, 0 changed, 1 the same\n"
+    );
+    assert_eq!(compare("/same", 0), "0 added, 0 removed, 0 changed, 1 the same\n");
+    assert!(compare("/", 1).contains("added /application"));
+    assert_eq!(compare("/absent", 2), "");
+}
+
+#[test]
+fn compare_needs_the_memory_that_the_help_says() {
+    let help = ends_with(0, snapshot_tool(&["--help"]));
+    let (_, claim) = help.split_once("`compare` needs about ").unwrap();
+    let claim: u64 = claim.split(' ').next().unwrap().parse().unwrap();
+    let dir = Dir::new();
+    let empty = snapshot_with(&dir, []);
+    let peak_bytes = |znodes: u64| {
+        let file = snapshot_with(&dir, (0..znodes).map(|number| format!("/{number:050}")));
+        let mut child = snapshot_tool(&["compare", &file, &empty]).stdout(Stdio::piped()).spawn().unwrap();
+        // It prints once it has read both files, and then waits for room in the pipe.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let status = fs::read_to_string(format!("/proc/{}/status", child.id())).unwrap();
+        child.kill().and_then(|()| child.wait()).unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        1024 * peak.trim_end_matches("kB").trim().parse::<u64>().unwrap()
+    };
+    let each = (peak_bytes(120_000) - peak_bytes(20_000)) / 100_000;
+    assert!(each.abs_diff(claim) < claim / 3, "{each} bytes for each znode");
 }
 
 #[test]

@@ -1,8 +1,12 @@
 //! Selects transactions.
 
+use std::cell::RefCell;
+
 use ringkeeper_core::proto::txn::{LoggedTxn, Txn};
 use ringkeeper_core::tree::path::is_within;
 use ringkeeper_storage::readers::LogFile;
+use ringkeeper_tools::offline::warn_of_pattern;
+use ringkeeper_tools::path::pattern_note;
 
 use crate::logged::type_name;
 use crate::options::FilterOptions;
@@ -38,7 +42,31 @@ impl FilterOptions {
         if self.selects_ephemerals() {
             self.ephemerals.borrow_mut().observe(logged, &self.path, is_in_range);
         }
-        is_in_range && (self.types.is_empty() || self.has_type(txn)) && (self.path.is_empty() || self.has_path(txn))
+        self.unmatched_patterns.borrow_mut().retain(|top| !touches(txn, top));
+        let has_path = || self.path.is_empty() || self.path.iter().any(|top| touches(txn, top));
+        is_in_range && (self.types.is_empty() || self.has_type(txn)) && has_path()
+    }
+
+    /// Whether this part of a wanted multi has a wanted type.
+    pub fn wants_part(&self, part: &Txn) -> bool {
+        self.types.is_empty() || self.is_named("multi") || self.has_type(part)
+    }
+
+    pub fn wants_path(&self, path: &str) -> bool {
+        self.path.is_empty() || self.path.iter().any(|top| is_within(path, top))
+    }
+
+    /// To be called before the first transaction.
+    pub fn find_patterns(&mut self) {
+        let patterns = self.path.iter().filter(|path| pattern_note(path).is_some());
+        self.unmatched_patterns = RefCell::new(patterns.cloned().collect());
+    }
+
+    /// To be called at the end of the log. Warns only once.
+    pub fn warn_of_unmatched_patterns(&self) {
+        for path in self.unmatched_patterns.take() {
+            warn_of_pattern(&path);
+        }
     }
 
     /// Whether the result depends on the paths that a closeSession lists.
@@ -65,13 +93,13 @@ impl FilterOptions {
     fn is_named(&self, name: &str) -> bool {
         self.types.iter().any(|wanted| wanted == name)
     }
+}
 
-    fn has_path(&self, txn: &Txn) -> bool {
-        let is_wanted = |path: &str| self.path.iter().any(|top| is_within(path, top));
-        match txn {
-            Txn::Multi(parts) => parts.iter().any(|part| self.has_path(part)),
-            Txn::CloseSession { paths } => paths.iter().flatten().any(|path| is_wanted(path)),
-            txn => txn.path().is_some_and(is_wanted),
-        }
+/// Whether a transaction names this znode, or one below it.
+fn touches(txn: &Txn, top: &str) -> bool {
+    match txn {
+        Txn::Multi(parts) => parts.iter().any(|part| touches(part, top)),
+        Txn::CloseSession { paths } => paths.iter().flatten().any(|path| is_within(path, top)),
+        txn => txn.path().is_some_and(|path| is_within(path, top)),
     }
 }

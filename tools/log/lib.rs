@@ -58,6 +58,7 @@ fn run(options: &mut Options) -> Result<Verdict, Box<dyn Error>> {
         &mut options.command
     {
         filter.parse_times()?;
+        filter.find_patterns();
     }
     match &options.command {
         Command::Dump(options) => dump::run(options),

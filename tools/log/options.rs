@@ -31,7 +31,7 @@ Examples:
   ringkeeper-log verify /var/lib/zookeeper          is the log complete? If not, where is it corrupt?
   ringkeeper-log dump --path /app -f /var/lib/zookeeper
                                                     see changes below /app as they happen
-  ringkeeper-log dump --since 10m --type delete --json /var/lib/zookeeper | jq .path
+  ringkeeper-log dump --since 10m --type delete --json /var/lib/zookeeper | jq -r '.deleted[]?'
                                                     what was deleted in the last ten minutes";
 
 /// The commands.
@@ -52,6 +52,8 @@ pub enum Command {
     /// Count transactions: by type, by path, by session, sizes, rate over time, and how many shared a flush.
     ///
     /// Flushes are counted only in ringkeeper's logs. Several flushes may count as one, so real batches may be smaller.
+    ///
+    /// Filters apply to every table. A flush then counts with its selected transactions only.
     Stats(StatsOptions),
     /// Cut a corrupt log, so that a server can start with the data before the corruption.
     ///
@@ -79,7 +81,8 @@ A server also needs the snapshot from which the log continues. Both servers use 
 const DUMP_HELP: &str = "\
 Each line has the time, the zxid, the session, the cxid, and what was done. With --json it is an object with the
 fields file, offset, zxid, time, session, cxid, type, those of the type (path, data in base64, acl, version, ...), and
-digest. Zxids and session ids are strings in hex.
+digest. Zxids and session ids are strings in hex. A transaction that deletes znodes lists them in the field deleted,
+also if it is a multi or the end of a session.
 
 Standard error says which of the wanted transactions are missing. The exit code is 1 if the range has a gap, also
 because a running server has recycled a file meanwhile, if it begins before the log of a directory, or if the log is
@@ -150,6 +153,9 @@ pub struct FilterOptions {
     /// What the transactions so far have shown about ephemerals.
     #[arg(skip)]
     pub ephemerals: RefCell<Ephemerals>,
+    /// Those of `path` that no transaction has matched so far, and that look like patterns.
+    #[arg(skip)]
+    pub unmatched_patterns: RefCell<Vec<String>>,
 }
 
 impl FilterOptions {

@@ -86,6 +86,7 @@ impl<'a> Reading<'a> {
             drop(progress);
             self.verdict = self.verdict.max(coverage.report());
         }
+        self.filter.warn_of_unmatched_patterns();
         Ok(())
     }
 
@@ -101,6 +102,7 @@ impl<'a> Reading<'a> {
             let Some((file, entry)) = tail.read()? else {
                 self.out.flush()?;
                 if pauses % PAUSES_PER_SEARCH > 0 || !tail.search()? {
+                    self.filter.warn_of_unmatched_patterns();
                     thread::sleep(PAUSE);
                     pauses += 1;
                 }

@@ -69,7 +69,7 @@ struct Stats {
     sessions: BTreeMap<String, Count>,
     sizes: Histogram<u64>,
     batches: Histogram<u64>,
-    /// For the current batch: the durable position in its records, and their number.
+    /// For the current batch: the durable position in its records, and the number of the selected ones.
     batch: Option<(u64, u64)>,
     rate: Rate,
 }
@@ -98,6 +98,9 @@ impl Stats {
     }
 
     fn entry(&mut self, entry: &Entry, logged: &LoggedTxn<'_>, options: &StatsOptions) {
+        if !options.filter.wants(logged) {
+            return;
+        }
         // Records between two ends of flushes wait for the same flush.
         match (&mut self.batch, entry.durable) {
             (Some((durable, records)), Some(now)) if *durable == now => *records += 1,
@@ -106,9 +109,6 @@ impl Stats {
                 self.batch = Some((now, 1));
             }
             (_, None) => {}
-        }
-        if !options.filter.wants(logged) {
-            return;
         }
         let header = logged.header;
         let bytes = entry.payload.len() as u64;
@@ -119,30 +119,36 @@ impl Stats {
         self.rate.add(header.time.0);
         add(&mut self.types, type_name(logged.txn.type_code()), bytes);
         add(&mut self.sessions, header.session.to_string(), bytes);
-        self.add_paths(&logged.txn, bytes, options.depth);
+        self.add_paths(&logged.txn, bytes, options);
     }
 
-    /// Counts each part of a multi at its own path, with its share of the bytes.
-    fn add_paths(&mut self, txn: &Txn, bytes: u64, depth: usize) {
+    /// Counts each selected part of a multi at its own path, with its share of the bytes.
+    fn add_paths(&mut self, txn: &Txn, bytes: u64, options: &StatsOptions) {
         match txn {
             Txn::Multi(parts) => {
                 let all: u64 = parts.iter().map(|part| part.record_bytes() as u64).sum();
-                for part in parts {
-                    self.add_paths(part, bytes * part.record_bytes() as u64 / all.max(1), depth);
+                for part in parts.iter().filter(|part| options.filter.wants_part(part)) {
+                    self.add_paths(part, bytes * part.record_bytes() as u64 / all.max(1), options);
                 }
             }
             Txn::CloseSession { paths } => {
                 let paths = paths.as_deref().unwrap_or_default();
                 let share = bytes / paths.len().max(1) as u64;
                 for path in paths {
-                    add(&mut self.paths, prefix(path, depth), share);
+                    self.add_path(path, share, options);
                 }
             }
             txn => {
                 if let Some(path) = txn.path() {
-                    add(&mut self.paths, prefix(path, depth), bytes);
+                    self.add_path(path, bytes, options);
                 }
             }
+        }
+    }
+
+    fn add_path(&mut self, path: &str, bytes: u64, options: &StatsOptions) {
+        if options.filter.wants_path(path) {
+            add(&mut self.paths, prefix(path, options.depth), bytes);
         }
     }
 

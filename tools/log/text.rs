@@ -115,10 +115,26 @@ pub fn value(logged: &LoggedTxn<'_>, file: &Path, offset: u64, data_bytes: Optio
     object.insert("cxid".to_owned(), json!(header.cxid));
     object.insert("type".to_owned(), json!(type_name(logged.txn.type_code())));
     put_fields(&mut object, &logged.txn, data_bytes);
+    let deleted = deleted_paths(&logged.txn);
+    if !deleted.is_empty() {
+        object.insert("deleted".to_owned(), json!(deleted));
+    }
     if let Some(digest) = logged.digest {
         object.insert("digest".to_owned(), json!(format!("0x{digest:x}")));
     }
     Value::Object(object)
+}
+
+fn deleted_paths<'a>(txn: &'a Txn<'_>) -> Vec<&'a str> {
+    let mut deleted = Vec::new();
+    for part in txn.applied_parts() {
+        match part {
+            Txn::Delete { path, .. } => deleted.push(&**path),
+            Txn::CloseSession { paths } => deleted.extend(paths.iter().flatten().map(|path| &**path)),
+            _ => {}
+        }
+    }
+    deleted
 }
 
 fn put_fields(object: &mut Map<String, Value>, txn: &Txn, data_bytes: Option<usize>) {

@@ -1,21 +1,22 @@
 //! `compare`: prints added, removed and changed znodes.
 
-use std::collections::HashMap;
 use std::error::Error;
 use std::hash::Hasher as _;
 
+use ringkeeper_core::tree::path::is_within;
 use ringkeeper_core::tree::{Meta, Owner};
 use ringkeeper_storage::readers::{SnapshotReader, SnapshotZnode};
-use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
+use ringkeeper_tools::offline::{Verdict, warn_of_pattern};
 use serde_json::json;
 use siphasher::sip128::{Hasher128 as _, SipHasher13};
 
 use crate::options::CompareOptions;
 
-/// The remembered part of a znode of A.
+/// The remembered part of a znode of A. The program's help gives its size.
 struct ZnodeSummary {
+    path: u128,
     data: u128,
     data_bytes: u64,
     acl: u128,
@@ -34,18 +35,20 @@ struct Counts {
 pub fn run(options: &CompareOptions) -> Result<Verdict, Box<dyn Error>> {
     let mut out = Out::stdout();
     let mut counts = Counts::default();
-    let mut known = HashMap::new();
+    // A hash table would need up to three times the memory while it grows.
+    let mut known = Vec::new();
     let size = |file| std::fs::metadata(file).map_or(0, |metadata| metadata.len());
     let mut progress = Progress::new(2 * size(&options.a) + size(&options.b), false);
     each(options, &options.a, &mut progress, |znode| {
         let data = hash(znode.data.as_deref());
         let data_bytes = len(znode);
         let acl = hash(znode.acl.as_ref());
-        known.insert(hash(&znode.path), ZnodeSummary { data, data_bytes, acl, meta: znode.meta, is_in_b: false });
+        known.push(ZnodeSummary { path: hash(&znode.path), data, data_bytes, acl, meta: znode.meta, is_in_b: false });
         Ok(())
     })?;
+    known.sort_unstable_by_key(|summary| summary.path);
     each(options, &options.b, &mut progress, |znode| {
-        let Some(before) = known.get_mut(&hash(&znode.path)) else {
+        let Some(before) = find(&mut known, &znode.path) else {
             counts.added += 1;
             return put(&mut out, options, "added", &znode.path, None, Some(len(znode)), &[]);
         };
@@ -59,13 +62,20 @@ pub fn run(options: &CompareOptions) -> Result<Verdict, Box<dyn Error>> {
         put(&mut out, options, "changed", &znode.path, Some(before.data_bytes), Some(len(znode)), &fields)
     })?;
     each(options, &options.a, &mut progress, |znode| {
-        if known.get(&hash(&znode.path)).is_some_and(|known| known.is_in_b) {
+        if find(&mut known, &znode.path).is_some_and(|known| known.is_in_b) {
             return Ok(());
         }
         counts.removed += 1;
         put(&mut out, options, "removed", &znode.path, Some(len(znode)), None, &[])
     })?;
     let Counts { added, removed, changed, same } = counts;
+    if let Some(path) = &options.path
+        && known.is_empty()
+        && added == 0
+    {
+        warn_of_pattern(path);
+        return Err(format!("neither snapshot has a znode {path} to compare").into());
+    }
     if options.json {
         out.json(&json!({ "summary": { "added": added, "removed": removed, "changed": changed, "same": same } }))?;
     } else {
@@ -80,6 +90,13 @@ pub fn is_ephemeral(owner: Owner) -> bool {
     owner != Owner::NONE && owner != Owner::CONTAINER && !owner.looks_like_ttl()
 }
 
+/// `known` is sorted by path.
+fn find<'a>(known: &'a mut [ZnodeSummary], path: &str) -> Option<&'a mut ZnodeSummary> {
+    let index = known.binary_search_by_key(&hash(path), |summary| summary.path).ok()?;
+    known.get_mut(index)
+}
+
+/// Visits the znodes of a snapshot that the options select.
 fn each(
     options: &CompareOptions,
     file: &std::path::Path,
@@ -89,7 +106,8 @@ fn each(
     let mut reader = SnapshotReader::open(file)?;
     while let Some(znode) = reader.read()? {
         progress.at(reader.position());
-        if !(options.no_ephemerals && is_ephemeral(znode.meta.owner)) {
+        let is_selected = options.path.as_ref().is_none_or(|top| is_within(&znode.path, top));
+        if is_selected && !(options.no_ephemerals && is_ephemeral(znode.meta.owner)) {
             visit(&znode)?;
         }
     }

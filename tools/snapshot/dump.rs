@@ -14,10 +14,9 @@ use ringkeeper_core::types::SessionId;
 use ringkeeper_storage::error::StorageError;
 use ringkeeper_storage::readers::{SnapshotReader, SnapshotZnode};
 use ringkeeper_storage::snapshot;
-use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::{DATA_BYTES, Out, acl_entries, acl_line, printable_path, quoted, truncated};
 use ringkeeper_tools::offline::progress::Progress;
-use ringkeeper_tools::offline::times;
+use ringkeeper_tools::offline::{Verdict, times, warn_of_pattern};
 use serde_json::{Value, json};
 
 use crate::options::{DumpOptions, newest_snapshot};
@@ -36,16 +35,21 @@ pub fn run(options: &DumpOptions) -> Result<Verdict, Box<dyn Error>> {
     for (session, timeout_ms) in reader.sessions() {
         put_session(&mut out, *session, *timeout_ms, options.json)?;
     }
+    let mut has_match = false;
     while !out.is_closed()
         && let Ok(Some(SnapshotZnode { path, data, acl, meta })) = &next
     {
         progress.at(reader.position());
         if options.path.as_ref().is_none_or(|top| is_within(path, top)) {
+            has_match = true;
             Line { path, data: data.as_deref(), acl: acl.as_ref(), meta }.put(&mut out, options.data, options.json)?;
         }
         next = reader.read();
     }
     out.flush()?;
+    if !has_match && let Some(path) = &options.path {
+        warn_of_pattern(path);
+    }
     next.map_or_else(corrupt, |_| Ok(Verdict::Fine))
 }
 

@@ -19,7 +19,7 @@ use std::process::ExitCode;
 
 use options::{Command, Options};
 use ringkeeper_common::{arguments, private_files};
-use ringkeeper_tools::offline::Verdict;
+use ringkeeper_tools::offline::{Verdict, warn_of_pattern};
 
 /// Runs the program.
 pub fn main() -> ExitCode {
@@ -46,9 +46,12 @@ fn run(options: &Options) -> Result<Verdict, Box<dyn Error>> {
         Command::Compare(options) if options.apache => comparer::run(options),
         Command::Compare(options) => compare::run(options),
         Command::Convert(options) => convert::run(options),
-        Command::At(options) => at::run(options),
+        Command::At(options) => {
+            warn_of_pattern(options.path.as_deref().unwrap_or_default());
+            at::run(options)
+        }
         Command::Backup(options) => backup::run(options),
         Command::Restore(options) => restore::run(options),
-        Command::Export(options) => export::run(options),
+        Command::Export(options) => export::run(options).inspect_err(|_| warn_of_pattern(&options.path)),
     }
 }

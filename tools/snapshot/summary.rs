@@ -6,9 +6,9 @@ use std::error::Error;
 
 use ringkeeper_core::tree::path::is_within;
 use ringkeeper_storage::readers::SnapshotReader;
-use ringkeeper_tools::offline::Verdict;
 use ringkeeper_tools::offline::output::Out;
 use ringkeeper_tools::offline::progress::Progress;
+use ringkeeper_tools::offline::{Verdict, warn_of_pattern};
 use serde_json::json;
 
 use crate::at::walk_by_name;
@@ -84,6 +84,7 @@ pub fn run(options: &SummaryOptions) -> Result<Verdict, Box<dyn Error>> {
     }
     out.flush()?;
     if rows.is_empty() {
+        warn_of_pattern(top);
         return Err(format!("{}: there is no znode {top} with children", options.file.display()).into());
     }
     Ok(verdict)
