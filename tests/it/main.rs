@@ -26,6 +26,7 @@ mod failure_detector;
 mod flushes;
 mod four_letter_words;
 mod health;
+mod help_examples;
 mod history_model;
 mod http;
 mod https;
