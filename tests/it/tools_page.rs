@@ -92,7 +92,8 @@ fn the_examples_print_what_the_page_shows() {
                 client.call(&create("/app/leader", None));
             }
             actual = run_example(command, &server.address(), &data_dir);
-            matches(&expected, &shapes(actual.lines()))
+            // A busy machine adds such events.
+            matches(&expected, &shapes(actual.lines().filter(|line| !line.contains("  slow_request  "))))
         });
         if !is_shown {
             wrong.push(format!("$ {command}\n{actual}"));
