@@ -174,7 +174,7 @@ fn in_background(name: &str, work: impl FnOnce() + Send + 'static) -> Result<(),
 /// What a view that is refreshed waits for.
 enum Input {
     Key(u8),
-    Response(Result<Activity, Failure>),
+    Response(Box<Result<Activity, Failure>>),
 }
 
 /// Queries all servers, and joins their responses. Fails if no server answers.
@@ -242,7 +242,7 @@ fn refresh(
     in_background("questions", move || {
         while let Ok(options) = queued.recv() {
             let newest = queued.try_iter().last().unwrap_or(options);
-            if sender.send(Input::Response(query_all(&connector, &newest))).is_err() {
+            if sender.send(Input::Response(Box::new(query_all(&connector, &newest)))).is_err() {
                 break;
             }
         }
@@ -252,7 +252,7 @@ fn refresh(
         let mut wait = Duration::MAX;
         let input = loop {
             match inputs.recv_timeout(wait) {
-                Ok(Input::Response(activity)) => show(activity, &options)?,
+                Ok(Input::Response(activity)) => show(*activity, &options)?,
                 Ok(Input::Key(key)) => break Some(key),
                 Err(_) => break None,
             }
