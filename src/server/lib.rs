@@ -5,6 +5,8 @@
 
 pub mod config;
 
+pub mod access;
+
 pub mod process;
 
 pub mod telemetry;

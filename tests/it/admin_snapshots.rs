@@ -79,7 +79,7 @@ fn a_snapshot_comes_as_the_file_that_it_is() {
 }
 
 #[test]
-fn snapshots_need_all_permissions_and_have_a_rate_limit() {
+fn snapshots_need_a_login_and_have_a_rate_limit() {
     let server = Server::run(&format!("{ADMIN}audit.enable=true\nadmin.rateLimiterIntervalInMS=60000000\n"));
     let admin = admin_of(&server);
     let asked = |headers: &str| transfer(&admin, "GET /commands/snapshot", headers, None).0;
@@ -90,13 +90,13 @@ fn snapshots_need_all_permissions_and_have_a_rate_limit() {
             scope.spawn(move || assert_eq!(asked(&format!("Authorization: {login}\r\n")), 401, "{login}"));
         }
     });
-    // All permissions except one.
-    let almost = Acl { perms: perms::ALL - perms::DELETE, id: Id::new("world", "anyone") };
-    let local = Acl { perms: perms::DELETE, id: Id::new("ip", "127.0.0.1") };
     let mut client = server.client();
-    client.call(&set_acl("/", &AclList::new(vec![almost, local]))).ok();
-    assert_eq!(asked(LOGIN), 403);
-    assert_eq!(asked("Authorization: ip\r\nX-Forwarded-For: 10.0.0.1\r\n"), 200, "each permission by another entry");
+    let ip = |address: &str| Acl { perms: perms::READ, id: Id::new("ip", address) };
+    let administrators = Acl { perms: perms::ADMIN, id: Id::new("world", "anyone") };
+    client.call(&set_acl("/", &AclList::new(vec![administrators, ip("10.0.0.1")]))).ok();
+    assert_eq!(asked(&format!("{LOGIN}X-Forwarded-For: 10.0.0.1\r\n")), 403);
+    client.call(&set_acl("/", &AclList::new(vec![ip("127.0.0.1")]))).ok();
+    assert_eq!(asked("Authorization: ip\r\nX-Forwarded-For: 10.0.0.1\r\n"), 200);
     assert_eq!(asked("Authorization: digest super:admin\r\n"), 429);
     assert_eq!(transfer(&admin, "POST /commands/snapshot", "Authorization: ip\r\n", Some(b"")).0, 405);
     let words = super::http::asked(&admin, "GET /commands/monitor").1;
@@ -147,8 +147,9 @@ fn permissions_of_everybody_do_not_allow_a_restore() {
     assert!(exists_at(&mut client, "/a"));
     assert_eq!(restore_as("Authorization: digest super:wrong\r\n", &admin, &backup).0, 401);
     let entry = |scheme, id| Acl { perms: perms::ALL, id: Id::new(scheme, id) };
-    client.call(&set_acl("/", &AclList::new(vec![entry("world", "anyone"), entry("ip", "127.0.0.1")]))).ok();
+    client.call(&set_acl("/", &AclList::new(vec![entry("world", "anyone"), entry("ip", "10.0.0.1")]))).ok();
     assert_eq!(restore_as(LOGIN, &admin, &backup).0, 403);
+    client.call(&set_acl("/", &AclList::new(vec![entry("world", "anyone"), entry("ip", "127.0.0.1")]))).ok();
     assert_eq!(restore_as("Authorization: ip\r\n", &admin, &backup).0, 200);
     // The backup contains the open ACL.
     assert_eq!(restore_as("Authorization: ip\r\n", &admin, &backup).0, 403);

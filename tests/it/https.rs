@@ -97,6 +97,19 @@ fn a_certificate_may_be_a_login() {
 }
 
 #[test]
+fn a_certificate_meets_the_demand_on_clients_beside_any_login() {
+    let port = Port::free();
+    let demand = "enforce.auth.enabled=true\nenforce.auth.schemes=x509";
+    let (_server, admin) =
+        run(&secured(&port, &format!("admin.portUnification=true\nadmin.needClientAuth=true\n{demand}")));
+    let request = "GET /commands/snapshot?streaming=false";
+    let (status, _, body) = super::console::send(&admin, request, &["Host: x", "Authorization: digest a:b"], b"");
+    assert!(status == 403 && String::from_utf8_lossy(&body).contains("a login with x509"), "{status}");
+    let answer = asked_with(&admin, client(Some("bob.pem"), ""), request, "Authorization: digest a:b\r\n");
+    assert!(answer.expect("it is served").0.starts_with("HTTP/1.1 200"));
+}
+
+#[test]
 fn a_revoked_certificate_is_no_login() {
     require!(Need::Program("openssl"));
     let (authority, [good, bad], list) = Authority::with_a_revoked_one();

@@ -4,6 +4,7 @@
 //! directly. With `RINGKEEPER_TEST_APACHE=HOST:PORT` the tests of `wire_protocol` also run against that Apache
 //! ZooKeeper 3.9, which verifies the expectations.
 
+mod access;
 mod admin_snapshots;
 mod apache_takeover;
 mod audit;

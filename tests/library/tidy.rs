@@ -206,6 +206,7 @@ const ORDER: &[&[&str]] = &[
     &["zab"],
     &["node"],
     &["config"],
+    &["access"],
     &["process"],
     &["telemetry"],
     &["gossip"],

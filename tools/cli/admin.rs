@@ -46,7 +46,7 @@ pub struct AdminOptions {
     /// AdminServers, separated by commas [default: those that the servers name, or else http://HOST:8080]
     #[arg(short, long, value_name = "URL", value_delimiter = ',')]
     pub admin: Vec<String>,
-    /// A file with USER:PASSWORD, if ACLs protect / or the paths in events
+    /// A file with USER:PASSWORD, for the paths that ACLs hide, or if the servers demand a login
     #[arg(long, value_name = "FILE")]
     login_file: Option<PathBuf>,
 }

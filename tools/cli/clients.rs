@@ -17,6 +17,8 @@ use crate::output::Output;
 
 pub const SESSIONS: &str = "sessions";
 pub const WATCHES: &str = "watches";
+/// The field of a list that counts the paths that ACLs hide from the caller.
+const HIDDEN_COUNTS: &str = "session_id_to_hidden_path_count";
 
 /// Lists the sessions of the ensemble, with their clients and the number of their ephemerals. Fails if a member does
 /// not answer.
@@ -80,8 +82,12 @@ pub fn sessions(
         {
             sessions.entry(id).or_default();
         }
+        let mut counts: BTreeMap<i64, usize> = hidden_counts(body).collect();
         for (id, paths) in by_session(&body["session_id_to_ephemeral_paths"]) {
-            sessions.entry(id).or_default().ephemerals = paths.len();
+            *counts.entry(id).or_default() += paths.len();
+        }
+        for (id, count) in counts {
+            sessions.entry(id).or_default().ephemerals = count;
         }
     }
     let mut rows = vec![["SESSION", "CLIENT", "TIMEOUT", "EPHEMERALS", "PACKETS", "SERVER"].map(str::to_owned)];
@@ -146,6 +152,11 @@ pub fn watches(
     }
     print_table(out, &rows)?;
     out.note("Servers list only data watches, and none on lists of children.");
+    let hidden: usize = all.responses.iter().flat_map(|it| hidden_counts(&it.body)).map(|(_, count)| count).sum();
+    if hidden > 0 {
+        out.put("hidden", hidden);
+        out.note(format_args!("ACLs hide {hidden} of the servers' watches. To see them, log in with --login-file."));
+    }
     finish(out, [all.all_missing(), connections.all_missing()].concat())
 }
 
@@ -190,6 +201,11 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 /// The lists in an object whose keys are session ids in decimal.
 fn by_session(object: &Value) -> impl Iterator<Item = (i64, &[Value])> {
     entries(object).filter_map(|(id, paths)| Some((id.parse().ok()?, list(paths))))
+}
+
+/// For each session, the number of its paths that a response leaves out.
+fn hidden_counts(body: &Value) -> impl Iterator<Item = (i64, usize)> {
+    entries(&body[HIDDEN_COUNTS]).filter_map(|(id, count)| Some((id.parse().ok()?, count.as_u64()? as usize)))
 }
 
 fn print_table<const N: usize>(out: &Output, rows: &[[String; N]]) -> Result<(), Failure> {

@@ -277,8 +277,8 @@ pub struct RestoreOptions {
         required_unless_present = "output"
     )]
     pub server: Vec<String>,
-    /// A file with the USER:PASSWORD of a user with all permissions on /. Without it, your address is your only
-    /// identity.
+    /// A file with the USER:PASSWORD of the super user, or of a user who may change every znode. Without it, your
+    /// address and your certificate are your identities.
     #[arg(long, value_name = "FILE", requires = "server")]
     pub login_file: Option<PathBuf>,
     /// For https: the CA certificate to trust.

@@ -217,6 +217,7 @@ projected:
     "ZOO_DATA_LOG_DIR" .Values.dataLogDir
     "ZOO_ENABLE_ADMIN_SERVER" "yes"
     "ZOO_ADMIN_SERVER_ADDRESS" (ternary "0.0.0.0" "127.0.0.1" .Values.backup.enabled)
+    "ZOO_CFG_admin_snapshot_enabled" (ternary "false" "" .Values.backup.enabled)
     "ZOO_ADMIN_SERVER_PORT_NUMBER" $ports.adminServer
     "ALLOW_ANONYMOUS_LOGIN" (ternary "no" "yes" .Values.auth.client.enabled)
     "ZOO_ENABLE_AUTH" (ternary "yes" "no" .Values.auth.client.enabled)

@@ -1,4 +1,5 @@
-//! Authenticates a request to the AdminServer by its `Authorization` header, and checks its permissions.
+//! Finds the identities of an HTTP request, and applies the [`Rule`] of a command. [`crate::access`] decides what the
+//! identities may do.
 //!
 //! Source: `AuthUtil`.
 
@@ -6,46 +7,87 @@ use std::sync::Arc;
 
 use futures_lite::future;
 use ringkeeper_core::cnxn::audit;
-use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
-use ringkeeper_core::tree::acl;
+use ringkeeper_core::proto::client::{Acl, AclList, Id};
+use ringkeeper_core::tree::{Tree, acl};
 use ringkeeper_security::tls::context::View;
-use ringkeeper_security::tls::name;
+use ringkeeper_security::tls::{name, trust};
 
 use super::http::HttpRequest as Request;
+use crate::access::{Access, TreeRight};
 use crate::admin::Routes;
 use crate::config::Config;
+use crate::monitoring::Monitor;
+
+/// Who may run a command. Each has one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    /// Everybody, because the reply names no znode.
+    Public,
+    /// Everybody, but the reply leaves out what the caller may not list.
+    Filtered,
+    /// A caller with a login, and with this right on the root. The command checks the other znodes, in the version of
+    /// the tree that it uses.
+    WholeTree(TreeRight),
+}
+
+/// The status and the error of a refused command.
+pub(super) type Denial = (u16, String);
+
+const OPEN_ROOT_REFUSAL: &str = "Not authorized: everybody has all permissions on /, so that this login proves nothing. \
+                                 Log in as the super user. If no znode has an ACL, an entry for this login in the ACL of \
+                                 / is enough";
 
 impl Routes {
-    /// The identities of a request, if they have all permissions on the root. Otherwise, the status and the error.
-    /// `harms` gets whether the tree is that of a new server: see [`Routes::may_do_all`].
-    pub(super) fn authorize(
-        &self,
-        command: &str,
-        request: &Request,
-        harms: impl FnOnce(bool) -> bool,
-    ) -> Result<Vec<Id>, (u16, String)> {
-        let refused = |status, why: &str| (status, why.to_owned());
-        let header =
-            request.authorization.as_ref().ok_or_else(|| refused(401, "Auth info is missing for the command"))?;
-        let ids = identities(&self.config, header, request).ok_or_else(|| refused(401, "Not authenticated"))?;
-        let (root, is_new) = self.control.root().map_err(|error| (503, error.to_string()))?;
-        let Err(why) = self.may_do_all(&root, &ids, harms(is_new)) else { return Ok(ids) };
-        self.log_audit_event(command, &ids, request, false);
-        Err(match self.has_wrong_password(&root, &ids) {
-            true => refused(401, "Not authenticated: wrong password"),
-            false => refused(403, why),
-        })
+    /// What the caller may see and change in this command. Blocks, unless the command is public.
+    pub(super) fn authorize(&self, command: &str, rule: Rule, request: &Request) -> Result<Access, Denial> {
+        let login = || login_identities(&self.config, request.authorization.as_ref()?, request);
+        let right = match rule {
+            Rule::Public => return Ok(Access::none()),
+            Rule::Filtered => return Ok(access_of(&self.monitor, request, login().unwrap_or_default())),
+            Rule::WholeTree(right) => right,
+        };
+        if request.authorization.is_none() {
+            return Err((401, "Auth info is missing for the command".to_owned()));
+        }
+        let login = login().ok_or((401, "Not authenticated".to_owned()))?;
+        let access = access_of(&self.monitor, request, login);
+        let tree = self.newest_tree()?;
+        let root = tree.root();
+        // A server with nothing but `/zookeeper` has no data to lose.
+        let is_harmless = right == TreeRight::Read || (command == "restore" && root.child_count() <= 1);
+        let why = match access.unmet_demand() {
+            Some(demand) => format!("Not authorized. {demand}"),
+            None if !access.has_right_on(root, right) => right.refusal(),
+            None if !is_harmless && !is_named(&access, root.acl(), right) => OPEN_ROOT_REFUSAL.to_owned(),
+            None => return Ok(access),
+        };
+        Err(self.deny(command, &access, request, &tree, why))
     }
 
-    /// Whether these identities have all permissions on the root, possibly by several entries. If everybody has all
-    /// permissions, a command that `harms` data or clients needs an entry for the identities themselves, because
-    /// otherwise any stranger could use it.
-    fn may_do_all(&self, root: &AclList, ids: &[Id], harms: bool) -> Result<(), &'static str> {
-        match has_all(root, ids) {
-            _ if self.config.skip_acl => Ok(()),
-            true if harms && has_all(root, &[]) && !has_all_by_name(root, ids) => Err(OPEN_ROOT_REFUSAL),
+    /// Refuses the command, unless every ACL of this version of the tree grants the right. Blocks.
+    pub(super) fn check_right(
+        &self,
+        command: &str,
+        access: &Access,
+        request: &Request,
+        tree: &Tree,
+        right: TreeRight,
+    ) -> Result<(), Denial> {
+        match access.has_right(tree, right) {
             true => Ok(()),
-            false => Err("Not authorized"),
+            false => Err(self.deny(command, access, request, tree, right.refusal())),
+        }
+    }
+
+    pub(super) fn newest_tree(&self) -> Result<Tree, Denial> {
+        self.control.head_tree().map_err(|error| (503, error.to_string()))
+    }
+
+    fn deny(&self, command: &str, access: &Access, request: &Request, tree: &Tree, why: String) -> Denial {
+        self.log_audit_event(command, access, request, false);
+        match self.has_wrong_password(tree.root().acl(), access.ids()) {
+            true => (401, "Not authenticated: wrong password".to_owned()),
+            false => (403, why),
         }
     }
 
@@ -62,64 +104,74 @@ impl Routes {
         })
     }
 
-    pub(super) fn log_audit_event(&self, operation: &str, ids: &[Id], request: &Request, has_succeeded: bool) {
+    /// As with Apache, the address is the user only of a caller without another identity.
+    pub(super) fn log_audit_event(&self, operation: &str, access: &Access, request: &Request, has_succeeded: bool) {
         let Some(audit) = self.telemetry.audit.get() else { return };
         let result = if has_succeeded { "success" } else { "failure" };
-        let user = audit::users(ids);
+        let logins: Vec<Id> = access.ids().iter().filter(|id| id.scheme != "ip").cloned().collect();
+        let user = audit::users(if logins.is_empty() { access.ids() } else { &logins });
         let ip = Some(request.client.ip);
         (audit.sink.0)(audit::Fields { user: &user, ip, operation, result, ..audit::Fields::default() }.event());
     }
 }
 
-/// The refusal of a command that can do harm, if everybody has all permissions on the root.
-const OPEN_ROOT_REFUSAL: &str = "Not authorized: everybody has all permissions on /, so that this login proves nothing. Log in as the super \
-                           user, or give this login an entry of its own in the access control list of /";
-
-fn has_all(list: &AclList, ids: &[Id]) -> bool {
-    const ALL: [i32; 5] = [perms::READ, perms::WRITE, perms::CREATE, perms::DELETE, perms::ADMIN];
-    ALL.iter().all(|perm| acl::check(list, *perm, ids).is_ok())
+/// The rights of a caller with this login. As for a client, its address and its certificate count too. May block.
+pub(super) fn access_of(monitor: &Monitor, request: &Request, login: Vec<Id>) -> Access {
+    let config = &monitor.config;
+    let trusts_proxy = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
+    let forwarded = if trusts_proxy { forwarded_for(request) } else { None };
+    let mut ids = vec![Id::new("ip", forwarded.unwrap_or_else(|| request.client.ip.to_string()))];
+    if login.iter().all(|id| id.scheme != "x509") {
+        ids.extend(certificate_identities(config, request).into_iter().flatten());
+    }
+    ids.extend(login);
+    Access::new(config, monitor.telemetry.bound_ports(), request.client.ip.is_loopback(), ids)
 }
 
-/// Like [`has_all`], without the entries for everybody.
-fn has_all_by_name(list: &AclList, ids: &[Id]) -> bool {
+/// Whether the caller has the right without the entries for everybody. A firewall often closes only the client ports,
+/// and then the default ACL must not let strangers replace the data or disconnect the clients.
+fn is_named(access: &Access, list: &AclList, right: TreeRight) -> bool {
     let entries = list.entries().unwrap_or_default().iter();
     let named: Vec<Acl> = entries.filter(|entry| entry.id.scheme != "world").cloned().collect();
+    let is_open = |permission: &i32| acl::check(list, *permission, &[]).is_ok();
+    let permissions = right.permissions(false);
     // An empty list allows everything.
-    let is_super = ids.iter().any(|id| id.scheme == "super");
-    is_super || (!named.is_empty() && has_all(&AclList::new(named), ids))
+    access.is_unrestricted()
+        || !permissions.iter().all(is_open)
+        || (!named.is_empty() && access.has_permissions(&AclList::new(named), permissions))
 }
 
-/// The identities that the header `Authorization` proves, or `None`.
-pub(super) fn identities(config: &Config, authorization: &str, request: &Request) -> Option<Vec<Id>> {
+/// The identities that the header `Authorization` proves besides the address. `None` if it is invalid.
+fn login_identities(config: &Config, authorization: &str, request: &Request) -> Option<Vec<Id>> {
     let parts: Vec<&str> = authorization.split(' ').collect();
-    let auth = &config.client_auth;
-    let super_id = |is_super: bool| is_super.then(|| Id::new("super", ""));
     match parts[..] {
         ["digest", login] if config.digest_auth_enabled => {
-            Some(auth.digest_identities(login.as_bytes())).filter(|ids| !ids.is_empty())
+            Some(config.client_auth.digest_identities(login.as_bytes())).filter(|ids| !ids.is_empty())
         }
-        ["ip"] | ["ip", _] => {
-            let trusts = config.admin_server.as_ref().is_some_and(|admin| admin.trusts_forwarded);
-            let forwarded = if trusts { forwarded_for(request) } else { None };
-            Some(vec![Id::new("ip", forwarded.unwrap_or_else(|| request.client.ip.to_string()))])
-        }
-        ["x509"] | ["x509", _] => {
-            // The certificate must be valid by the trust store for clients, not by the one for servers.
-            let tls = config.client_tls.as_ref()?;
-            let shown = &request.client.certificates;
-            let mut view = View::new(Arc::clone(&tls.source));
-            view.context().verify_chain(shown).ok()?;
-            if let Some(revocation) = &tls.revocation
-                && let Some(shown) = view.context().presented_chain(Some(shown))
-            {
-                future::block_on(revocation.check(shown)).ok()?;
-            }
-            let name = name::identity(shown.first()?).ok()??.id;
-            let super_id = super_id(auth.x509_super_user.as_ref() == Some(&name));
-            Some(super_id.into_iter().chain([Id::new("x509", name)]).collect())
-        }
+        ["ip"] | ["ip", _] => Some(Vec::new()),
+        ["x509"] | ["x509", _] => certificate_identities(config, request),
         _ => None,
     }
+}
+
+/// `None` unless a client port would accept the caller's certificate. The truststore for servers does not count.
+fn certificate_identities(config: &Config, request: &Request) -> Option<Vec<Id>> {
+    let shown = &request.client.certificates;
+    let certificate = shown.first()?;
+    let tls = config.client_tls.as_ref()?;
+    let mut view = View::new(Arc::clone(&tls.source));
+    view.context().verify_chain(shown).ok()?;
+    if let Some(revocation) = &tls.revocation
+        && let Some(shown) = view.context().presented_chain(Some(shown))
+    {
+        future::block_on(revocation.check(shown)).ok()?;
+    }
+    if tls.checks_address && !trust::is_for_client(certificate, request.client.ip) {
+        return None;
+    }
+    let name = name::identity(certificate).ok()??.id;
+    let is_super = config.client_auth.x509_super_user.as_ref() == Some(&name);
+    Some(is_super.then(|| Id::new("super", "")).into_iter().chain([Id::new("x509", name)]).collect())
 }
 
 /// The address that the nearest proxy has appended to `X-Forwarded-For`. The client may have forged all earlier ones.

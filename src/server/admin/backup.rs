@@ -16,9 +16,10 @@ use ringkeeper_storage::snapshot::snapshot_load::{self, LoadError};
 use serde_json::{Map, json};
 
 use super::commands::command_response;
+use crate::access::{Access, TreeRight};
 use crate::admin::Routes;
 use crate::admin::http::{Content, HttpRequest as Request, HttpResponse};
-use crate::control::backups::{BACKUP_TIMEOUT, BackupRequest};
+use crate::control::backups::{BACKUP_TIMEOUT, BackupError, BackupRequest};
 
 /// Pause between two checks whether clients are served again.
 const SERVING_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -70,15 +71,17 @@ impl Drop for CommandPermit<'_> {
 
 impl Routes {
     /// Handles `snapshot` or `restore`. Blocks until the command is done.
-    pub(super) fn run_backup_command(&self, command: &'static str, mut request: Request, now: Instant) -> HttpResponse {
+    pub(super) fn run_backup_command(
+        &self,
+        command: &'static str,
+        access: &Access,
+        mut request: Request,
+        now: Instant,
+    ) -> HttpResponse {
         let refused = |status, error: Option<&str>| {
             command_response(status, command, Map::new(), error.map_or(Ok(()), |error| Err(error.to_owned())))
         };
         let is_restore = command == "restore";
-        let ids = match self.authorize(command, &request, |is_new| is_restore && !is_new) {
-            Ok(ids) => ids,
-            Err((status, why)) => return refused(status, Some(&why)),
-        };
         if request.upload.is_some() != is_restore {
             return HttpResponse::text(405, "", "");
         }
@@ -95,25 +98,39 @@ impl Routes {
             }
             return refused(429, None);
         };
-        let response = match request.upload.take() {
-            None => self.snapshot(&request),
-            Some(upload) => self.restore(upload),
-        };
-        if response.is_ok() {
-            permit.mark_succeeded();
+        // The permit limits these walks of the tree to one at a time. A stranger must cause no other work.
+        let right = if is_restore { TreeRight::Change } else { TreeRight::Read };
+        let checked = self.newest_tree().and_then(|tree| self.check_right(command, access, &request, &tree, right));
+        if let Err((status, why)) = checked {
+            return refused(status, Some(&why));
         }
-        self.log_audit_event(command, &ids, &request, response.is_ok());
-        response.unwrap_or_else(|why| {
-            tracing::error!("The AdminServer's command {command} failed: {why}");
-            refused(500, Some(&why))
-        })
+        let response = match request.upload.take() {
+            None => self.snapshot(access, &request),
+            Some(upload) => self.restore(access, upload),
+        };
+        self.log_audit_event(command, access, &request, response.is_ok());
+        match response {
+            Ok(response) => {
+                permit.mark_succeeded();
+                response
+            }
+            Err(BackupError::Forbidden) => refused(403, Some(&right.refusal())),
+            Err(BackupError::Failed(why)) => {
+                tracing::error!("The AdminServer's command {command} failed: {why}");
+                refused(500, Some(&why))
+            }
+        }
     }
 
-    fn snapshot(&self, request: &Request) -> Result<HttpResponse, String> {
+    fn snapshot(&self, access: &Access, request: &Request) -> Result<HttpResponse, BackupError> {
         let written = self.control.run_backup(BackupRequest::Snapshot);
-        let SnapshotFile { zxid, path, .. } = written.inspect_err(|_| self.telemetry.log.snapshot_failed())?;
+        let (SnapshotFile { zxid, path, .. }, tree) = written.inspect_err(|_| self.telemetry.log.snapshot_failed())?;
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (bytes, file) = opened.map_err(|error| format!("{}: {error}", path.display()))?;
+        // The file may be newer than the tree that was checked first.
+        if !access.has_right(&tree, TreeRight::Read) {
+            return Err(BackupError::Forbidden);
+        }
         let is_off = |(key, value): &(String, String)| key == "streaming" && !value.eq_ignore_ascii_case("true");
         let response = if request.query.iter().any(is_off) {
             command_response(200, "snapshot", Map::new(), Ok(()))
@@ -127,10 +144,10 @@ impl Routes {
         })
     }
 
-    fn restore(&self, upload: impl Read) -> Result<HttpResponse, String> {
+    fn restore(&self, access: &Access, upload: impl Read) -> Result<HttpResponse, BackupError> {
         let begin = std::time::Instant::now();
-        let restored = load(upload).and_then(|(data_tree, last)| {
-            self.control.run_backup(|reply| BackupRequest::Restore(Box::new(data_tree), last, reply))
+        let restored = load(upload).map_err(BackupError::Failed).and_then(|(data_tree, last)| {
+            self.control.run_backup(|reply| BackupRequest::Restore(Box::new(data_tree), last, access.clone(), reply))
         });
         let zxid = restored.inspect_err(|_| self.telemetry.backups.lock().restore_errors += 1)?;
         // The next command would be refused until the shards report that they serve clients again.

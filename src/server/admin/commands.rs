@@ -13,8 +13,10 @@ use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_storage::snapshot;
 use serde_json::{Map, Value, json};
 
+use super::authorization::Rule::{self, Filtered, Public, WholeTree};
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
 use super::{json, shed};
+use crate::access::TreeRight::{Change, Read};
 use crate::admin::Routes;
 use crate::config::PortKind;
 use crate::control::QueryError;
@@ -27,48 +29,56 @@ use crate::telemetry::{Report, VERSION};
 
 pub(super) mod streamed;
 
-/// A command: its name, its other names, and whether it is answered while the server serves no clients.
+/// A command: its name, its other names, whether it is answered while the server serves no clients, and who may run it.
 struct Command {
     name: &'static str,
     aliases: &'static [&'static str],
     always: bool,
+    rule: Rule,
 }
 
-const fn command(name: &'static str, aliases: &'static [&'static str], always: bool) -> Command {
-    Command { name, aliases, always }
+const fn command(name: &'static str, aliases: &'static [&'static str], always: bool, rule: Rule) -> Command {
+    Command { name, aliases, always, rule }
 }
 
-/// All of them, in the order of the page that lists them.
+/// Those that Apache does not have, and that the page does not list.
+const OWN_COMMANDS: [Command; 3] = [
+    command("activity", &[], true, Filtered),
+    command("diagnostics", &[], true, Filtered),
+    command("events", &[], true, Filtered),
+];
+
+/// Apache's, in the order of the page that lists them.
 const COMMANDS: [Command; 29] = [
-    command("configuration", &["conf", "config"], false),
-    command("connection_stat_reset", &["crst"], false),
-    command("connections", &["cons"], false),
-    command("dirs", &[], false),
-    command("dump", &[], false),
-    command("environment", &["env", "envi"], true),
-    command("get_trace_mask", &["gtmk"], true),
-    command("hash", &[], false),
-    command("initial_configuration", &["icfg"], false),
-    command("is_read_only", &["isro"], false),
-    command("last_snapshot", &["lsnp"], false),
-    command("leader", &["lead"], false),
-    command("monitor", &["mntr"], true),
-    command("observer_connection_stat_reset", &["orst"], false),
-    command("observers", &["obsr"], false),
-    command("restore", &["rest"], false),
-    command("ruok", &[], false),
-    command("server_stats", &["srvr"], false),
-    command("set_trace_mask", &["stmk"], true),
-    command(shed::NAME, &["shed"], false),
-    command("snapshot", &["snap"], false),
-    command("stat_reset", &["srst"], false),
-    command("stats", &["stat"], false),
-    command("system_properties", &["sysp"], true),
-    command("voting_view", &[], false),
-    command("watch_summary", &["wchs"], false),
-    command("watches", &["wchc"], false),
-    command("watches_by_path", &["wchp"], false),
-    command("zabstate", &[], true),
+    command("configuration", &["conf", "config"], false, Public),
+    command("connection_stat_reset", &["crst"], false, Public),
+    command("connections", &["cons"], false, Public),
+    command("dirs", &[], false, Public),
+    command("dump", &[], false, Filtered),
+    command("environment", &["env", "envi"], true, Public),
+    command("get_trace_mask", &["gtmk"], true, Public),
+    command("hash", &[], false, Public),
+    command("initial_configuration", &["icfg"], false, Public),
+    command("is_read_only", &["isro"], false, Public),
+    command("last_snapshot", &["lsnp"], false, Public),
+    command("leader", &["lead"], false, Public),
+    command("monitor", &["mntr"], true, Filtered),
+    command("observer_connection_stat_reset", &["orst"], false, Public),
+    command("observers", &["obsr"], false, Public),
+    command("restore", &["rest"], false, WholeTree(Change)),
+    command("ruok", &[], false, Public),
+    command("server_stats", &["srvr"], false, Public),
+    command("set_trace_mask", &["stmk"], true, Public),
+    command(shed::NAME, &["shed"], false, WholeTree(Change)),
+    command("snapshot", &["snap"], false, WholeTree(Read)),
+    command("stat_reset", &["srst"], false, Public),
+    command("stats", &["stat"], false, Public),
+    command("system_properties", &["sysp"], true, Public),
+    command("voting_view", &[], false, Public),
+    command("watch_summary", &["wchs"], false, Public),
+    command("watches", &["wchc"], false, Filtered),
+    command("watches_by_path", &["wchp"], false, Filtered),
+    command("zabstate", &[], true, Public),
 ];
 
 const JSON: &str = "application/json";
@@ -99,14 +109,9 @@ impl Routes {
             let link = |c: &Command| format!("<a href=\"{prefix}/{0}\">{0}</a>\n<br/>\n", c.name);
             return HttpResponse::text(200, "", COMMANDS.iter().map(link).collect::<String>());
         }
-        if name == "activity" && request.upload.is_none() {
-            return self.console.activity_command(&request, now);
-        }
-        if matches!(name, "events" | "diagnostics") && request.upload.is_none() {
-            return self.console.journal_command(name, &request);
-        }
-        let known = COMMANDS.iter().find(|command| command.name == name || command.aliases.contains(&name));
-        let Some(Command { name: primary, always, .. }) = known else {
+        let mut all = COMMANDS.iter().chain(&OWN_COMMANDS);
+        let known = all.find(|command| command.name == name || command.aliases.contains(&name));
+        let Some(Command { name: primary, always, rule, .. }) = known else {
             return command_response(200, name, Map::new(), Err(format!("Unknown command: {name}")));
         };
         // Any shard can say which transaction clients see.
@@ -114,20 +119,25 @@ impl Routes {
         if !always && total.role.is_none() {
             return command_response(200, name, Map::new(), Err(NOT_SERVING.to_owned()));
         }
-        if matches!(*primary, "snapshot" | "restore") {
-            return self.run_backup_command(primary, request, now);
-        }
-        if *primary == shed::NAME {
-            return match self.shed_connections(request) {
-                Ok(data) => command_response(200, primary, data, Ok(())),
-                Err((status, why)) => command_response(status, primary, Map::new(), Err(why)),
-            };
-        }
-        if request.upload.is_some() {
-            return HttpResponse::text(405, "", "");
+        let access = match self.authorize(primary, *rule, &request) {
+            Ok(access) => access,
+            Err((status, why)) => return command_response(status, primary, Map::new(), Err(why)),
+        };
+        match *primary {
+            "snapshot" | "restore" => return self.run_backup_command(primary, &access, request, now),
+            shed::NAME => {
+                return match self.shed_connections(&access, request) {
+                    Ok(data) => command_response(200, primary, data, Ok(())),
+                    Err((status, why)) => command_response(status, primary, Map::new(), Err(why)),
+                };
+            }
+            _ if request.upload.is_some() => return HttpResponse::text(405, "", ""),
+            "activity" => return self.console.activity_command(access, &request, now),
+            "diagnostics" | "events" => return self.console.journal_command(primary, access, &request),
+            _ => {}
         }
         if let Some(command) = streamed::Streamed::named(primary) {
-            return self.stream(command, primary, now, wall);
+            return self.stream(command, primary, access, now, wall);
         }
         let mut data = Map::new();
         let result = self.command(primary, &request, &total, &mut data);

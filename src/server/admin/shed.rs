@@ -7,7 +7,9 @@ use std::io::Read;
 
 use serde_json::{Map, Value, json};
 
+use super::authorization::Denial;
 use super::http::HttpRequest as Request;
+use crate::access::{Access, TreeRight};
 use crate::admin::Routes;
 
 pub(super) const NAME: &str = "shed_connections";
@@ -15,14 +17,13 @@ pub(super) const NAME: &str = "shed_connections";
 const BODY_BYTES_MAX: u64 = 4096;
 
 impl Routes {
-    /// Blocks until all client shards have closed their share. An error has the status of the response.
-    pub(super) fn shed_connections(&self, mut request: Request) -> Result<Map<String, Value>, (u16, String)> {
-        // Unlike Apache's, this AdminServer runs by default. So an open root must not let strangers disconnect clients.
-        let ids = self.authorize(NAME, &request, |_| true)?;
+    /// Blocks until all client shards have closed their share.
+    pub(super) fn shed_connections(&self, access: &Access, mut request: Request) -> Result<Map<String, Value>, Denial> {
+        self.check_right(NAME, access, &request, &self.newest_tree()?, TreeRight::Change)?;
         let body = request.upload.take().ok_or((405, "This command needs POST".to_owned()))?;
         let percent = percentage(body).map_err(|why| (400, why))?;
         let shed = self.control.shed_connections(percent);
-        self.log_audit_event(NAME, &ids, &request, shed.is_ok());
+        self.log_audit_event(NAME, access, &request, shed.is_ok());
         let count = shed.map_err(|error| (503, error.to_string()))?;
         tracing::info!("Shed {count} connections ({percent}%)");
         Ok(Map::from_iter([("connections_shed".into(), json!(count)), ("percentage_requested".into(), json!(percent))]))

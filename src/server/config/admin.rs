@@ -50,11 +50,6 @@ pub struct Console {
 }
 
 impl AdminServer {
-    /// Whether other machines can request snapshots.
-    pub fn sends_to_others(&self) -> bool {
-        self.snapshot.is_some() && !self.addr.ip.is_some_and(|ip| ip.is_loopback())
-    }
-
     /// The URL of the console, or `None` if no browser can open it. Without a login, it is a URL of this machine.
     pub fn console_address(&self, port: u16) -> Option<String> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };

@@ -32,6 +32,8 @@ pub struct ClientTls {
     pub drops_early: bool,
     /// `ssl.clientHostnameVerification`: a client's certificate must contain its address.
     pub checks_address: bool,
+    /// `ssl.clientAuth=need`.
+    pub needs_certificate: bool,
 }
 
 /// Versions of TLS, and cipher suites.
@@ -130,6 +132,7 @@ fn read(settings: &mut Settings, addr: Option<ClientAddr>, on_client_port: bool)
         handshakes_max: settings.limit("netty.server.outstandingHandshake.limit"),
         drops_early: settings.is_on("netty.server.earlyDropSecureConnectionHandshakes"),
         checks_address: settings.is_on("ssl.clientHostnameVerification"),
+        needs_certificate: client_auth == ClientAuth::Need,
     })
 }
 

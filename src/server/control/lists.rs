@@ -9,6 +9,7 @@ use ringkeeper_core::cnxn::{CnxnInfo, Cnxns};
 use ringkeeper_core::types::{Instant, SessionId};
 
 use super::{Control, OrderingView, QueryError};
+use crate::access::Access;
 
 /// Sessions, connections or watches that a shard lists in one step.
 pub(super) const LISTED_PER_STEP: usize = 2000;
@@ -18,6 +19,9 @@ const DUMPED_PER_STEP: usize = 25_000;
 pub const LISTED_MAX: usize = 200_000;
 /// Ephemerals and watches of one session, and watchers of one znode, in a reply.
 pub const DETAILS_MAX: usize = 500;
+
+/// For each session, how many of its paths a list leaves out because of ACLs.
+pub(crate) type HiddenCounts = BTreeMap<SessionId, u64>;
 
 pub struct ListedConnection {
     pub info: CnxnInfo,
@@ -99,30 +103,34 @@ impl Control {
         Ok(all)
     }
 
-    /// Calls `visit` for each ephemeral, by session and path. Those that are created or deleted meanwhile may be
-    /// missing.
+    /// Calls `visit` for each ephemeral that the caller may list, by session and path. Those that are created or
+    /// deleted meanwhile may be missing.
     pub(crate) fn each_ephemeral<E: From<QueryError>>(
         &self,
+        access: &Access,
         mut visit: impl FnMut(SessionId, &str) -> Result<(), E>,
-    ) -> Result<(), E> {
-        let mut last: (SessionId, Arc<str>) = (SessionId(i64::MIN), "".into());
-        loop {
-            let (first, after) = last;
-            let found = self.query_ordering(move |OrderingView { head, .. }| {
+    ) -> Result<HiddenCounts, E> {
+        let mut hidden = HiddenCounts::new();
+        let mut next: Option<(SessionId, Arc<str>)> = Some((SessionId(i64::MIN), "".into()));
+        while let Some((first, after)) = next {
+            let (mut found, tree) = self.query_ordering(move |OrderingView { head, .. }| {
                 let ephemerals = head.ephemerals().range(first..).flat_map(|(session, paths)| {
                     let after = Bound::Excluded(if *session == first { &*after } else { "" });
                     paths.range::<str, _>((after, Bound::Unbounded)).map(|path| (*session, Arc::clone(path)))
                 });
-                ephemerals.take(DUMPED_PER_STEP).collect::<Vec<_>>()
+                (ephemerals.take(DUMPED_PER_STEP).collect::<Vec<_>>(), head.tree().clone())
             })?;
+            next = found.get(DUMPED_PER_STEP - 1).cloned();
+            for (session, _) in found.extract_if(.., |(_, path)| !access.may_list(&tree, path)) {
+                *hidden.entry(session).or_default() += 1;
+            }
+            // A slow caller must not keep this version in memory.
+            drop(tree);
             for (session, path) in &found {
                 visit(*session, path)?;
             }
-            match found.get(DUMPED_PER_STEP - 1) {
-                Some(end) => last = end.clone(),
-                None => return Ok(()),
-            }
         }
+        Ok(hidden)
     }
 
     /// The sessions of the ensemble, each with its timeout in ms and the number of its ephemerals.

@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ringkeeper_core::cnxn::{Cnxns, Latency};
-use ringkeeper_core::proto::client::AclList;
 use ringkeeper_core::random::SplitMix64;
 use ringkeeper_core::request::pipeline::Pipeline;
 use ringkeeper_core::tree::Tree;
@@ -76,9 +75,9 @@ impl Control {
         self.query_ordering(|view| view.head.digest_log().filter(|(zxid, _)| *zxid <= view.committed).collect())
     }
 
-    /// The ACL of the root, and whether the tree contains only the znodes that each new server has.
-    pub(crate) fn root(&self) -> Result<(AclList, bool), QueryError> {
-        self.query_ordering(|view| (view.head.tree().root().acl().clone(), view.head.tree().root().child_count() <= 1))
+    /// The version of the tree with all accepted writes. No shard has a newer one.
+    pub(crate) fn head_tree(&self) -> Result<Tree, QueryError> {
+        self.query_ordering(|view| view.head.tree().clone())
     }
 
     /// The version of the tree that clients see.

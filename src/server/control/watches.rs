@@ -11,11 +11,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ringkeeper_core::cnxn::Cnxns;
+use ringkeeper_core::tree::Tree;
 use ringkeeper_core::tree::watch::WatchCursor;
 use ringkeeper_core::types::SessionId;
 
-use super::lists::LISTED_PER_STEP;
+use super::lists::{HiddenCounts, LISTED_PER_STEP};
 use super::{Control, QueryError};
+use crate::access::Access;
 
 /// The memory for a window. The shards may copy as much again before the caller shrinks it.
 const WINDOW_BYTES_MIN: usize = 16 << 20;
@@ -91,33 +93,40 @@ struct Scan {
 }
 
 impl Control {
-    /// Calls `visit` for each data watch, with its session and its path. Blocks.
+    /// Calls `visit` for each data watch whose path the caller may list, with its session and its path. Blocks.
     pub(crate) fn each_watch<E: From<QueryError>>(
         &self,
         order: WatchOrder,
-        visit: impl FnMut(SessionId, &str) -> Result<(), E>,
-    ) -> Result<(), E> {
-        self.each_watch_in_windows(order, WINDOW_BYTES_MIN, visit)
-    }
-
-    fn each_watch_in_windows<E: From<QueryError>>(
-        &self,
-        order: WatchOrder,
-        mut window_bytes: usize,
+        access: &Access,
         mut visit: impl FnMut(SessionId, &str) -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<HiddenCounts, E> {
+        let mut hidden = HiddenCounts::new();
+        let mut window_bytes = WINDOW_BYTES_MIN;
         let mut range = Range { order, start: None, end: None };
         loop {
+            // A protected znode may be deleted or created during the pass. So the trees before and after it count.
+            let before = self.tree_with_acls(access)?;
             let mut window = self.pass(&mut range, &mut window_bytes)?;
+            let after = self.tree_with_acls(access)?;
+            for tree in before.into_iter().chain(after) {
+                for watch in window.extract_if(.., |watch| !access.may_list(&tree, &watch.path)) {
+                    *hidden.entry(watch.session).or_default() += 1;
+                }
+            }
             window.sort_unstable_by(|a, b| order.key_of(a).cmp(&order.key_of(b)));
             for watch in window {
                 visit(watch.session, &watch.path)?;
             }
             range.start = range.end.take();
             if range.start.is_none() {
-                return Ok(());
+                return Ok(hidden);
             }
         }
+    }
+
+    /// `None` if no ACL applies to the caller.
+    fn tree_with_acls(&self, access: &Access) -> Result<Option<Tree>, QueryError> {
+        if access.is_unrestricted() { Ok(None) } else { self.head_tree().map(Some) }
     }
 
     /// Returns the watches of the range, after it has moved the end so that they fit into the window.

@@ -87,6 +87,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+    use crate::access::Access;
     use crate::config::Config;
 
     #[test]
@@ -121,7 +122,7 @@ mod tests {
             telemetry.ordering_ticked(ringkeeper_core::types::Instant(1), None, None);
             sender.send(())
         };
-        let waited = monitor.with_metrics(0, |_| {
+        let waited = monitor.with_metrics(0, &Access::none(), |_| {
             std::thread::spawn(tick);
             ticked.recv_timeout(Duration::from_secs(30))
         });
@@ -134,7 +135,7 @@ mod tests {
         let monitor = Monitor::new(&config, 1, Arc::default());
         assert_eq!(monitor.health(Probe::Live), Ok("live".to_owned()));
         assert_eq!(monitor.health(Probe::Started), Err("the server loads its data".to_owned()));
-        assert!(monitor.metrics(Vec::new(), false).unwrap().contains("ringkeeper_serving 0.0"));
+        assert!(monitor.metrics(&Access::none(), Vec::new(), false).unwrap().contains("ringkeeper_serving 0.0"));
 
         for shard in [Shard::Clients(0), Shard::Ordering] {
             monitor.telemetry.beat(shard);
@@ -142,7 +143,7 @@ mod tests {
         monitor.telemetry.reports[0].lock().role = Some("standalone");
         assert_eq!(monitor.health(Probe::Started), Ok("started".to_owned()));
         assert_eq!(monitor.health(Probe::Ready), Err("the thread that orders writes does not answer".to_owned()));
-        assert_eq!(monitor.metrics(Vec::new(), false), Err(QueryError::Timeout(Shard::Ordering)));
+        assert_eq!(monitor.metrics(&Access::none(), Vec::new(), false), Err(QueryError::Timeout(Shard::Ordering)));
         assert_eq!(monitor.control.connections().err(), Some(QueryError::Timeout(Shard::Clients(0))));
         assert!(monitor.members_text().contains("This server hangs: the thread that orders writes does not answer."));
     }

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use ringkeeper_common::status::{Concern, Finding};
 use ringkeeper_core::cnxn::large_replies::{CLIENT_REPLY_BYTES_MAX, LARGE_REPLY_BYTES, ReplyKind};
-use ringkeeper_core::proto::client::perms;
-use ringkeeper_core::tree::{Tree, Znode, acl};
+use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::Zxid;
 
+use crate::access::{Access, HIDDEN};
 use crate::config::Config;
 use crate::control::Control;
 use crate::telemetry::Report;
@@ -52,8 +52,15 @@ struct ReplySize {
 }
 
 impl ReplyCheck {
-    /// Also logs each new finding, with the whole path. Blocks.
-    pub(super) fn run(&mut self, config: &Config, control: &Control, total: &Report) -> Vec<Finding> {
+    /// Also logs each new finding, with the whole path. Everybody can read the findings, so they have only the names
+    /// that a `stranger` may list. Blocks.
+    pub(super) fn run(
+        &mut self,
+        config: &Config,
+        control: &Control,
+        stranger: &Access,
+        total: &Report,
+    ) -> Vec<Finding> {
         let is_due = self.scanned.is_none_or(|(at, zxid)| at.elapsed() >= SCAN_INTERVAL && zxid != total.zxid);
         let is_needed = total.role.is_some() && (is_due || total.large_replies.len() + self.long_lists.len() > 0);
         let Some(Ok(tree)) = is_needed.then(|| control.tree()) else {
@@ -86,8 +93,7 @@ impl ReplyCheck {
                 );
             }
             self.logged.insert(key);
-            let is_open = config.client_auth.enforced_schemes.is_empty();
-            reply.finding(&if is_open { public_path(&tree, &reply.path) } else { "/…".to_owned() }, limit)
+            reply.finding(&shortened(stranger.visible(&tree, &reply.path)), limit)
         };
         replies.iter().filter(|reply| paths.insert(&reply.path)).take(FINDINGS_MAX).map(finding).collect()
     }
@@ -153,18 +159,11 @@ fn long_lists(tree: &Tree) -> Vec<ReplySize> {
     found
 }
 
-/// The part of a path whose names everybody may list, because everybody can read a finding.
-fn public_path(tree: &Tree, path: &str) -> String {
-    let mut shown = String::new();
-    let mut parent = Some(tree.root());
-    for name in path.split('/').skip(1) {
-        let is_public = |parent: &Znode<'_>| acl::check(parent.acl(), perms::READ, &[]).is_ok();
-        let Some(listed) = parent.filter(is_public) else { return shown + "/…" };
-        if shown.len() + name.len() >= PATH_BYTES_MAX {
-            return shown + "/…";
-        }
-        shown = format!("{shown}/{name}");
-        parent = listed.child(name);
+/// A path with only those names that fit into [`PATH_BYTES_MAX`].
+fn shortened(path: String) -> String {
+    if path.len() <= PATH_BYTES_MAX {
+        return path;
     }
-    shown
+    let end = path.as_bytes()[..=PATH_BYTES_MAX].iter().rposition(|byte| *byte == b'/').unwrap_or(0);
+    format!("{}{HIDDEN}", &path[..end])
 }

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::large_replies::ReplyCheck;
 use super::{Monitor, Sample, finding, shared_settings};
+use crate::access::Access;
 use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::telemetry::journal::wall_ms;
@@ -131,7 +132,8 @@ impl Monitor {
                 let sample = monitor.sample();
                 // Both would wait for a shard that hangs.
                 if sample.error.is_none() {
-                    let mut findings = replies.run(&monitor.config, &monitor.control, &sample.total);
+                    let stranger = Access::stranger(&monitor.config, monitor.telemetry.bound_ports());
+                    let mut findings = replies.run(&monitor.config, &monitor.control, &stranger, &sample.total);
                     findings.extend(monitor.watches(&sample));
                     *monitor.client_findings.lock() = findings;
                 }

@@ -103,6 +103,8 @@ pub struct MetricsSnapshot<'a> {
     pub pauses: Latency,
     /// Of the log.
     pub log: LogReading,
+    /// Whether the caller may list the top-level znodes.
+    pub shows_namespaces: bool,
     /// Limits and usage of quotas.
     pub quotas: &'a Quotas,
     /// Writes that were refused because of a quota, by top-level znode.
@@ -470,7 +472,8 @@ impl MetricsSnapshot<'_> {
         sink.gauge("non_mtls_local_conn_count", c.plain_local.into());
         sink.gauge("non_mtls_remote_conn_count", c.plain_remote.into());
         emit_quotas(self.quotas, sink);
-        sink.counter_by_key("quota_exceeded_error_per_namespace", self.quota_refusals);
+        let refusals = if self.shows_namespaces { self.quota_refusals } else { &BTreeMap::new() };
+        sink.counter_by_key("quota_exceeded_error_per_namespace", refusals);
         let (handshakes, exceeded) = self.handshakes;
         sink.gauge("outstanding_tls_handshake", u64::from(handshakes).into());
         sink.counter("tls_handshake_exceeded", exceeded);
@@ -545,6 +548,9 @@ impl MetricsSnapshot<'_> {
         sink.median("commit_process_time", &publish_ms);
         sink.median("write_batch_time_in_commit_processor", &publish_ms);
         let namespaces = |summary: fn(&Namespace) -> Summary| -> Vec<Part<'_>> {
+            if !self.shows_namespaces {
+                return Vec::new();
+            }
             let all = c.namespaces.iter();
             all.map(|one| Part { key: Cow::Borrowed(&*one.name), summary: summary(one), latency: None }).collect()
         };

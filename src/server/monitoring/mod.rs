@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use ringkeeper_common::open_files::open_files_max;
 use ringkeeper_common::status::Finding;
 use ringkeeper_core::lock::Mutex;
+use ringkeeper_core::tree::Tree;
 use ringkeeper_core::types::SessionId;
 use ringkeeper_core::zab::effect::LearnerLinkId;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
@@ -20,6 +21,7 @@ use self::mntr::MetricsSnapshot;
 use self::prometheus::{Exposition, Process};
 use self::quotas::Quotas;
 use self::replies::Replies;
+use crate::access::Access;
 use crate::config::{Config, PortKind, without_secrets};
 use crate::control::queries::OrderingReport;
 use crate::control::{Control, QueryError};
@@ -101,8 +103,8 @@ impl Monitor {
 
     /// The metrics of `mntr` for Prometheus. Blocks. `wanted` contains the names of series; if it is empty, the text
     /// has all.
-    pub fn metrics(&self, wanted: Vec<String>, of_process: bool) -> Result<String, QueryError> {
-        self.with_metrics(0, |metrics| {
+    pub fn metrics(&self, access: &Access, wanted: Vec<String>, of_process: bool) -> Result<String, QueryError> {
+        self.with_metrics(0, access, |metrics| {
             let mut out = Exposition::new(wanted);
             metrics.emit(&mut out);
             let has_jmx_names = self.config.metrics_port.as_ref().is_some_and(|port| port.has_jmx_names);
@@ -123,14 +125,18 @@ impl Monitor {
         })
     }
 
+    /// The metrics by top-level znode are left out if the caller may not list those.
     pub(crate) fn with_metrics<T>(
         &self,
         shard: usize,
+        access: &Access,
         read: impl FnOnce(&MetricsSnapshot<'_>) -> T,
     ) -> Result<T, QueryError> {
         let sample = self.sample();
         let telemetry = &self.telemetry;
-        let quotas = self.quotas(&sample)?;
+        let tree = self.loaded_tree(&sample)?;
+        let shows_namespaces = tree.as_ref().is_some_and(|tree| access.may_read(tree.root()));
+        let quotas = tree.map(|tree| Quotas::of(&tree, access)).unwrap_or_default();
         let order = &sample.order;
         let total = telemetry.total(shard);
         let queued = |link: &LearnerLinkId| {
@@ -177,6 +183,7 @@ impl Monitor {
             admin: self.admin_address().map(|place| (place.port, place.secured)),
             pauses: cloned(&telemetry.pauses).1,
             log: telemetry.log.read(),
+            shows_namespaces,
             quotas: &quotas,
             quota_refusals: &order.quota_refusals,
             restore_window_seconds: self.restore_window_seconds(),
@@ -184,10 +191,11 @@ impl Monitor {
         }))
     }
 
-    fn quotas(&self, sample: &Sample) -> Result<Quotas, QueryError> {
+    /// `None` while the server loads its data.
+    fn loaded_tree(&self, sample: &Sample) -> Result<Option<Tree>, QueryError> {
         match sample.error.map_or_else(|| self.control.tree(), Err) {
-            Ok(tree) => Ok(Quotas::of(&tree)),
-            Err(QueryError::Loading) => Ok(Quotas::default()),
+            Ok(tree) => Ok(Some(tree)),
+            Err(QueryError::Loading) => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 use ringkeeper_core::tree::quota::field;
 use ringkeeper_core::tree::{QUOTA, Tree, Znode};
 
+use crate::access::Access;
+
 /// Znodes below `/zookeeper/quota` that are looked at. The quotas of further top-level znodes are left out.
 const SCANNED_MAX: usize = 10_000;
 
@@ -23,20 +25,26 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    /// Reads the limits and the counts that the server keeps beside them.
-    pub fn of(tree: &Tree) -> Quotas {
+    /// Reads the limits and the counts that the server keeps beside them, as far as the caller may.
+    pub fn of(tree: &Tree, access: &Access) -> Quotas {
         let mut quotas = Quotas::default();
+        if !tree.nodes_along(QUOTA).into_iter().all(|znode| access.may_read(znode)) {
+            return quotas;
+        }
         let mut looked_at = 0;
         for top in tree.get(QUOTA).into_iter().flat_map(Znode::children).take(SCANNED_MAX) {
             let mut limits = None;
             let mut usage = None;
             let mut below = vec![top];
             while let Some(znode) = below.pop() {
+                if !access.may_read(znode) {
+                    continue;
+                }
                 looked_at += znode.child_count();
                 if looked_at > SCANNED_MAX {
                     return quotas;
                 }
-                for child in znode.children() {
+                for child in znode.children().filter(|child| access.may_read(*child)) {
                     let text = || Some(String::from_utf8_lossy(child.data()?));
                     match child.name() {
                         b"zookeeper_limits" => add(&mut limits, text().map(|text| limits_in(&text))),
@@ -110,17 +118,17 @@ mod tests {
         limit(&mut tree, "/c", Some("x"));
         let sums = |all: &[(&str, [i64; 2])]| all.iter().map(|(name, sum)| (name.to_string(), *sum)).collect::<Sums>();
         let expected = Quotas { limits: sums(&[("a", [7, 19]), ("c", [-1, -1])]), usage: sums(&[("a", [1, 2])]) };
-        assert_eq!(Quotas::of(tree.tree()), expected);
+        assert_eq!(Quotas::of(tree.tree(), &Access::unrestricted()), expected);
     }
 
     #[test]
     fn only_so_many_znodes_are_looked_at() {
         let mut tree = DataTree::new();
         limit(&mut tree, "/a", Some("count=3,bytes=-1"));
-        assert_eq!(Quotas::of(tree.tree()).limits.len(), 1);
+        assert_eq!(Quotas::of(tree.tree(), &Access::unrestricted()).limits.len(), 1);
         for number in 0..=SCANNED_MAX {
             create(&mut tree, &format!("{QUOTA}/a/{number}"), None);
         }
-        assert_eq!(Quotas::of(tree.tree()), Quotas::default());
+        assert_eq!(Quotas::of(tree.tree(), &Access::unrestricted()), Quotas::default());
     }
 }

@@ -1,7 +1,8 @@
 //! Replies that several callers share, and that are streamed while a thread writes them.
 //!
-//! Each command has a queue. A thread takes all callers that wait in it, queries the shards once, and gives each caller
-//! the same pieces. Callers that arrive meanwhile form the next batch, so no reply is older than its request.
+//! Each command has a queue. A thread takes the first caller in it and all others with the same [`Access`], queries the
+//! shards once, and gives each the same pieces. Callers that arrive meanwhile form a later batch, so no reply is older
+//! than its request.
 //!
 //! The thread stays at most `BACKLOG_BYTES_MAX` ahead of its slowest caller. So a slow caller delays others, and two
 //! rules limit that:
@@ -20,6 +21,7 @@ use std::{fmt, thread};
 use bytes::Bytes;
 use ringkeeper_core::lock::Mutex;
 
+use crate::access::Access;
 use crate::control::QueryError;
 
 /// Bytes of a reply that wait for one caller. The thread then waits until that caller has read some.
@@ -74,7 +76,7 @@ impl From<io::Error> for ReplyError {
 }
 
 /// Queries the shards, and writes a reply. May block.
-type Job = Box<dyn FnOnce(&mut dyn Write) -> Result<(), ReplyError> + Send>;
+type Job = Box<dyn FnOnce(&Access, &mut dyn Write) -> Result<(), ReplyError> + Send>;
 
 /// It is gone once the caller has dropped its [`Reply`].
 type Caller = Weak<Mutex<Inbox>>;
@@ -90,11 +92,14 @@ pub struct Replies {
     aside: Arc<()>,
 }
 
-#[derive(Default)]
-struct Queue {
-    waiting: Vec<Caller>,
+/// The next batches, in order. No two have the same [`Access`].
+type Queue = VecDeque<WaitingBatch>;
+
+struct WaitingBatch {
+    access: Access,
+    callers: Vec<Caller>,
     /// That of the newest caller.
-    job: Option<Job>,
+    job: Job,
 }
 
 /// One caller's end of a reply. Dropping it gives up the rest.
@@ -147,7 +152,8 @@ impl Replies {
     pub fn enqueue(
         self: &Arc<Replies>,
         command: &'static str,
-        job: impl FnOnce(&mut dyn Write) -> Result<(), ReplyError> + Send + 'static,
+        access: Access,
+        job: impl FnOnce(&Access, &mut dyn Write) -> Result<(), ReplyError> + Send + 'static,
     ) -> Result<(Reply, Option<Worker>), ReplyError> {
         let mut queues = self.queues.lock();
         if Arc::strong_count(&self.callers) > self.callers_max {
@@ -156,13 +162,27 @@ impl Replies {
         let is_new = !queues.contains_key(command);
         let reply = Reply { inbox: Arc::default(), _place: Arc::clone(&self.callers) };
         let queue = queues.entry(command).or_default();
-        if queue.waiting.len() >= self.callers_max {
-            queue.waiting.retain(|inbox| inbox.strong_count() > 0);
+        if queue.iter().map(|batch| batch.callers.len()).sum::<usize>() >= self.callers_max {
+            remove_departed(queue);
         }
-        queue.waiting.push(Arc::downgrade(&reply.inbox));
-        queue.job = Some(Box::new(job));
+        let caller = Arc::downgrade(&reply.inbox);
+        let job = Box::new(job);
+        match queue.iter_mut().find(|batch| batch.access == access) {
+            Some(batch) => {
+                batch.callers.push(caller);
+                batch.job = job;
+            }
+            None => queue.push_back(WaitingBatch { access, callers: vec![caller], job }),
+        }
         Ok((reply, is_new.then(|| Worker { replies: Arc::clone(self), command, has_queue: true })))
     }
+}
+
+fn remove_departed(queue: &mut Queue) {
+    for batch in queue.iter_mut() {
+        batch.callers.retain(|inbox| inbox.strong_count() > 0);
+    }
+    queue.retain(|batch| !batch.callers.is_empty());
 }
 
 impl Reply {
@@ -210,10 +230,10 @@ impl Worker {
     }
 
     fn run(mut self) {
-        while let Some((callers, job)) = self.next_batch() {
+        while let Some(WaitingBatch { access, callers, job }) = self.next_batch() {
             let mut batch =
                 Batch { worker: &mut self, callers, buffer: Vec::new(), waited: Duration::ZERO, aside: None };
-            if let Err(error) = job(&mut batch).and_then(|()| Ok(batch.finish()?)) {
+            if let Err(error) = job(&access, &mut batch).and_then(|()| Ok(batch.finish()?)) {
                 for inbox in batch.callers.iter().filter_map(Weak::upgrade) {
                     inbox.lock().fail(error);
                 }
@@ -221,26 +241,26 @@ impl Worker {
         }
     }
 
-    /// Takes all waiting callers. If there are none, the duty ends.
-    fn next_batch(&mut self) -> Option<(Vec<Caller>, Job)> {
+    /// If no caller waits, the duty ends.
+    fn next_batch(&mut self) -> Option<WaitingBatch> {
         if !self.has_queue {
             return None;
         }
         let mut queues = self.replies.queues.lock();
-        let Queue { mut waiting, job } = std::mem::take(queues.entry(self.command).or_default());
-        waiting.retain(|inbox| inbox.strong_count() > 0);
-        if waiting.is_empty() {
+        let queue = queues.entry(self.command).or_default();
+        remove_departed(queue);
+        let batch = queue.pop_front();
+        if batch.is_none() {
             queues.remove(self.command);
             self.has_queue = false;
-            return None;
         }
-        Some((waiting, job.expect("each caller brings one")))
+        batch
     }
 
     fn has_waiting(&self) -> bool {
         let is_there = |inbox: &Caller| inbox.strong_count() > 0;
         let queues = self.replies.queues.lock();
-        self.has_queue && queues.get(self.command).is_some_and(|queue| queue.waiting.iter().any(is_there))
+        self.has_queue && queues.get(self.command).into_iter().flatten().flat_map(|batch| &batch.callers).any(is_there)
     }
 
     /// Leaves the queue to a new worker, unless too many batches have done so. Returns the place of this batch.
@@ -259,7 +279,7 @@ impl Worker {
 impl Drop for Worker {
     fn drop(&mut self) {
         let queue = self.has_queue.then(|| self.replies.queues.lock().remove(self.command)).flatten();
-        for inbox in queue.iter().flat_map(|queue| &queue.waiting).filter_map(Weak::upgrade) {
+        for inbox in queue.iter().flatten().flat_map(|batch| &batch.callers).filter_map(Weak::upgrade) {
             inbox.lock().fail(ReplyError::NoThread);
         }
     }
@@ -366,14 +386,14 @@ mod tests {
     /// Requests so many bytes. `written` counts those that threads have written.
     fn enqueue(replies: &Arc<Replies>, bytes: usize, written: &Arc<AtomicUsize>) -> (Reply, Option<Worker>) {
         let written = Arc::clone(written);
-        let job = move |out: &mut dyn Write| {
+        let job = move |_: &Access, out: &mut dyn Write| {
             for _ in 0..bytes / 1024 {
                 out.write_all(&[b'x'; 1024])?;
                 written.fetch_add(1024, Relaxed);
             }
             Ok(())
         };
-        replies.enqueue("dump", job).expect("there is room")
+        replies.enqueue("dump", Access::none(), job).expect("there is room")
     }
 
     fn enqueue_and_start(replies: &Arc<Replies>, bytes: usize) -> Reply {
@@ -405,7 +425,7 @@ mod tests {
         let replies = Replies::new(PIECE_BYTES, 3);
         let written = Arc::default();
         let (callers, workers): (Vec<_>, Vec<_>) = (0..3).map(|_| enqueue(&replies, 1024, &written)).unzip();
-        assert_eq!(replies.enqueue("stat", |_| Ok(())).err(), Some(ReplyError::TooManyCallers));
+        assert_eq!(replies.enqueue("stat", Access::none(), |_, _| Ok(())).err(), Some(ReplyError::TooManyCallers));
         for worker in workers.into_iter().flatten() {
             worker.run();
         }
@@ -413,6 +433,21 @@ mod tests {
         assert_eq!(written.load(Relaxed), 1024);
         drop(callers);
         assert_eq!(read(&enqueue_and_start(&replies, PIECE_BYTES)), Ok(PIECE_BYTES));
+    }
+
+    #[test]
+    fn callers_with_other_rights_get_another_reply() {
+        let replies = Replies::new(PIECE_BYTES, 10);
+        let job = |access: &Access, out: &mut dyn Write| {
+            Ok(out.write_all(if access.is_unrestricted() { b"secret" } else { b"-" })?)
+        };
+        let all = [Access::none(), Access::unrestricted(), Access::none()];
+        let (callers, workers): (Vec<_>, Vec<_>) =
+            all.into_iter().map(|access| replies.enqueue("dump", access, job).expect("there is room")).unzip();
+        for worker in workers.into_iter().flatten() {
+            worker.run();
+        }
+        assert_eq!(callers.iter().map(read).collect::<Vec<_>>(), [Ok(1), Ok(6), Ok(1)]);
     }
 
     #[test]
@@ -459,7 +494,8 @@ mod tests {
         let (reply, worker) = enqueue(&replies, 1024, &Arc::default());
         drop(worker);
         assert_eq!(read(&reply), Err(ReplyError::NoThread));
-        let (reply, worker) = replies.enqueue("dump", |_| Err(QueryError::Loading.into())).expect("there is room");
+        let (reply, worker) =
+            replies.enqueue("dump", Access::none(), |_, _| Err(QueryError::Loading.into())).expect("there is room");
         worker.expect("the queue was removed").run();
         assert_eq!(read(&reply), Err(ReplyError::Query(QueryError::Loading)));
     }

@@ -17,6 +17,7 @@ use ringkeeper_core::zab::quorum::{Host, HostPort, PeerAddress, QuorumVerifier};
 use super::mntr::four_decimals;
 use super::replies::ReplyError;
 use super::{DirSizes, Monitor};
+use crate::access::Access;
 use crate::config::PortKind;
 use crate::control::QueryError;
 use crate::control::lists::Sessions;
@@ -62,6 +63,7 @@ impl Monitor {
         &self,
         word: FourLetter,
         shard: usize,
+        access: &Access,
         now: Instant,
         wall: WallMs,
         out: &mut dyn Write,
@@ -69,16 +71,16 @@ impl Monitor {
         let text = match word {
             Stat => return self.write_stat(shard, out),
             Cons => return Ok(write_connections(&self.control.connections()?, now, wall, out)?),
-            Wchc => return self.write_watches_by_session(out),
-            Wchp => return self.write_watches_by_path(out),
-            Dump => return self.write_dump(now, wall, out),
+            Wchc => return self.write_watches_by_session(access, out),
+            Wchp => return self.write_watches_by_path(access, out),
+            Dump => return self.write_dump(access, now, wall, out),
             Conf => self.conf(self.membership()?.as_deref()),
             Dirs => self.dir_sizes().text(),
             Crst => self.control.reset_connection_stats().map(|()| "Connection stats reset.\n".to_owned())?,
             Srst => self.control.reset_stats().map(|()| "Server stats reset.\n".to_owned())?,
             Hash => hashes(&self.digests()?),
             Memb => self.members_text(),
-            Mntr => self.with_metrics(shard, |metrics| metrics.text())?,
+            Mntr => self.with_metrics(shard, access, |metrics| metrics.text())?,
             // These are quick words.
             Envi | Gtmk | Isro | Ruok | Srvr | Stmk | Wchs | TelnetClose => String::new(),
         };
@@ -89,7 +91,7 @@ impl Monitor {
     #[cfg(feature = "sim")]
     pub fn slow_word(&self, word: FourLetter, shard: usize, now: Instant, wall: WallMs) -> String {
         let mut text = Vec::new();
-        let written = self.write_word(word, shard, now, wall, &mut text);
+        let written = self.write_word(word, shard, &Access::unrestricted(), now, wall, &mut text);
         written.map_or_else(failure_text, |()| String::from_utf8_lossy(&text).into_owned())
     }
 
@@ -117,7 +119,7 @@ impl Monitor {
         text
     }
 
-    fn write_dump(&self, now: Instant, wall: WallMs, out: &mut dyn Write) -> Result<(), ReplyError> {
+    fn write_dump(&self, access: &Access, now: Instant, wall: WallMs, out: &mut dyn Write) -> Result<(), ReplyError> {
         let Sessions { expiry, timeouts, owners } = self.control.sessions()?;
         let date = |at: Instant| date_text(wall_time(at, now, wall));
         writeln!(out, "SessionTracker dump:")?;
@@ -135,7 +137,7 @@ impl Monitor {
                 }
             }
         }
-        self.write_ephemerals(&owners, out)?;
+        self.write_ephemerals(access, &owners, out)?;
         let infos = self.control.connections()?;
         let mut silent: BTreeMap<Instant, Vec<&CnxnInfo>> = BTreeMap::new();
         let sessionless_ms = self.config.sessionless_timeout.as_millis() as u64;
@@ -156,11 +158,11 @@ impl Monitor {
 
     /// The number of sessions comes first. So exactly these `owners` are listed, also if they have lost their
     /// ephemerals meanwhile.
-    fn write_ephemerals(&self, owners: &[SessionId], out: &mut dyn Write) -> Result<(), ReplyError> {
+    fn write_ephemerals(&self, access: &Access, owners: &[SessionId], out: &mut dyn Write) -> Result<(), ReplyError> {
         writeln!(out, "ephemeral nodes dump:\nSessions with Ephemerals ({}):", owners.len())?;
         let mut owners = owners.iter().copied().peekable();
         let mut current = None;
-        self.control.each_ephemeral::<ReplyError>(|session, path| {
+        self.control.each_ephemeral::<ReplyError>(access, |session, path| {
             while let Some(owner) = owners.next_if(|owner| *owner <= session) {
                 writeln!(out, "{owner}:")?;
                 current = Some(owner);
@@ -177,9 +179,9 @@ impl Monitor {
     }
 
     /// `wchc`.
-    fn write_watches_by_session(&self, out: &mut dyn Write) -> Result<(), ReplyError> {
+    fn write_watches_by_session(&self, access: &Access, out: &mut dyn Write) -> Result<(), ReplyError> {
         let mut current = None;
-        self.control.each_watch::<ReplyError>(WatchOrder::Connection, |session, path| {
+        self.control.each_watch::<ReplyError>(WatchOrder::Connection, access, |session, path| {
             if current.replace(session) != Some(session) {
                 writeln!(out, "{session}")?;
             }
@@ -189,9 +191,9 @@ impl Monitor {
     }
 
     /// `wchp`.
-    fn write_watches_by_path(&self, out: &mut dyn Write) -> Result<(), ReplyError> {
+    fn write_watches_by_path(&self, access: &Access, out: &mut dyn Write) -> Result<(), ReplyError> {
         let mut current: Option<String> = None;
-        self.control.each_watch::<ReplyError>(WatchOrder::Path, |session, path| {
+        self.control.each_watch::<ReplyError>(WatchOrder::Path, access, |session, path| {
             if current.as_deref() != Some(path) {
                 writeln!(out, "{}", watched(path))?;
                 current = Some(path.to_owned());

@@ -33,7 +33,7 @@ use self::http::serve_http;
 use self::ordering::OrderingThread;
 use self::sockets::{Sockets, bind};
 use crate::config::placement::{self, CoreId, Plan};
-use crate::config::{self, AdminServer, Config, Runtime};
+use crate::config::{self, Config, Runtime};
 use crate::monitoring::{Monitor, health};
 use crate::runtime::ring_check::{self, ReservedRings, RingUnavailable};
 use crate::runtime::{self, Executor};
@@ -293,13 +293,6 @@ fn load_and_serve(
         tracing::warn!("{warning}");
     }
     warn_of_lost_voters(config, &recovery);
-    let is_open = config.skip_acl || recovery.data_tree.tree().root().acl().is_open();
-    if is_open && config.admin_server.as_ref().is_some_and(AdminServer::sends_to_others) {
-        tracing::warn!(
-            "Everyone who can reach the AdminServer can copy all data: the access control list of / is open. Set \
-             admin.serverAddress=127.0.0.1, or admin.snapshot.enabled=false, or close / (docs/backup.md)"
-        );
-    }
     announce::client_port(config);
     // Clients can connect from here on, so this event comes before theirs.
     if let Some(audit) = &parts.audit {

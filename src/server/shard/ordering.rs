@@ -310,6 +310,10 @@ impl OrderingShard {
         Ok(())
     }
 
+    pub fn telemetry(&self) -> &Telemetry {
+        &self.telemetry
+    }
+
     /// Counters of the log.
     pub fn metrics(&self) -> &Arc<LogMetrics> {
         &self.metrics

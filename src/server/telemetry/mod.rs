@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicU64};
@@ -23,7 +24,8 @@ use self::charts::Charts;
 use self::history::MetricsHistory;
 use self::journal::Journal;
 use self::metrics::{BackupCounts, LogMetrics};
-use crate::config::Config;
+use crate::access::BoundPorts;
+use crate::config::{Config, PortKind};
 
 pub mod activity;
 pub mod announce;
@@ -71,6 +73,7 @@ pub struct Telemetry {
     pub(crate) backups: Mutex<BackupCounts>,
     /// Connections without TLS to an AdminServer that also accepts TLS.
     pub(crate) insecure_connections: Arc<AtomicU64>,
+    bound_ports: Mutex<BoundPorts>,
     pub(crate) activity: Activity,
     pub(crate) history: MetricsHistory,
     pub(crate) journal: Journal,
@@ -154,11 +157,21 @@ impl Telemetry {
             learner_links: Mutex::default(),
             backups: Mutex::default(),
             insecure_connections: Arc::default(),
+            bound_ports: Mutex::new(BoundPorts::at_start(config)),
             activity: Activity::default(),
             history: MetricsHistory::default(),
             journal: Journal::new(config),
             audit: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn bound_ports(&self) -> BoundPorts {
+        *self.bound_ports.lock()
+    }
+
+    /// A client port is now bound to this address, or closed.
+    pub(crate) fn client_port_moved(&self, kind: PortKind, ip: Option<IpAddr>) {
+        self.bound_ports.lock().set(kind, ip);
     }
 
     /// Records a tick of a client shard.

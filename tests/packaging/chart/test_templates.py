@@ -86,6 +86,12 @@ class Values(Case):
         render({"containerPorts.tls": 2181, "containerPorts.metrics": 8080, "persistence.size": "0.5Gi"})
         render(tls | {"service.disableBaseClientPort": True, "service.ports.tls": 2181})
 
+    def test_an_admin_server_that_other_pods_reach_sends_no_snapshot(self) -> None:
+        names = ("ZOO_ADMIN_SERVER_ADDRESS", "ZOO_CFG_admin_snapshot_enabled")
+        for settings, expected in (({}, ["127.0.0.1", None]), (BACKUP, ["0.0.0.0", "false"])):
+            found = variables(render(settings))
+            self.assertEqual([found.get(name) for name in names], expected)
+
     def test_large_numbers_keep_their_digits(self) -> None:
         number = 1000680000
         passwords = ("superUser.password", "auth.quorum.learnerPassword", "auth.quorum.serverPasswords")

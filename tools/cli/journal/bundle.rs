@@ -193,7 +193,10 @@ fn of_words(server: &Server, tls: Option<&Arc<ClientConfig>>) -> io::Result<Vec<
     let dir = server.to_string().replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "-");
     let query = |word: &&str| {
         let response = client::send_word(server, tls, word, WORD_TIMEOUT)?;
-        Ok((format!("words-{dir}/{word}.txt"), String::from_utf8_lossy(&response).into_owned()))
+        let response = String::from_utf8_lossy(&response);
+        // `mntr` names the top-level znodes whatever their ACLs say. `diagnostics` has those that the user may list.
+        let lines = response.split_inclusive('\n').filter(|line| !line.contains("_per_namespace"));
+        Ok((format!("words-{dir}/{word}.txt"), lines.collect()))
     };
     WORDS.iter().map(query).collect()
 }

@@ -10,9 +10,11 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::{JSON, command_response, object, server_stats_json};
+use crate::access::Access;
 use crate::admin::Routes;
 use crate::admin::http::{Content, HttpResponse, Stream};
 use crate::admin::json::Writer;
+use crate::control::lists::HiddenCounts;
 use crate::control::watches::WatchOrder;
 use crate::monitoring::Monitor;
 use crate::monitoring::replies::ReplyError;
@@ -47,11 +49,18 @@ impl Streamed {
     }
 
     /// Writes the fields of the reply. Blocks.
-    fn write(self, monitor: &Monitor, now: Instant, wall: WallMs, json: &mut Writer<'_>) -> Result<(), ReplyError> {
+    fn write(
+        self,
+        monitor: &Monitor,
+        access: &Access,
+        now: Instant,
+        wall: WallMs,
+        json: &mut Writer<'_>,
+    ) -> Result<(), ReplyError> {
         let control = &monitor.control;
         match self {
             Streamed::Connections => write_connections(&control.connections()?, Some((now, wall)), json),
-            Streamed::Monitor => write_fields(&monitor.with_metrics(0, |metrics| metrics.json())?, json),
+            Streamed::Monitor => write_fields(&monitor.with_metrics(0, access, |metrics| metrics.json())?, json),
             Streamed::Stats => {
                 write_fields(&server_stats_json(monitor, &monitor.telemetry.total(0)), json)?;
                 write_connections(&control.connections()?, None, json)
@@ -63,18 +72,20 @@ impl Streamed {
                 }
                 json.end_object()?;
                 let mut lists = Lists::begin(json, "session_id_to_ephemeral_paths")?;
-                control.each_ephemeral(|session, path| lists.add_to_session(session, path))?;
-                lists.end()
+                let hidden = control.each_ephemeral(access, |session, path| lists.add_to_session(session, path))?;
+                lists.end(&hidden)
             }
             Streamed::Watches => {
                 let mut lists = Lists::begin(json, "session_id_to_watched_paths")?;
-                control.each_watch(WatchOrder::Session, |session, path| lists.add_to_session(session, path))?;
-                lists.end()
+                let hidden = control
+                    .each_watch(WatchOrder::Session, access, |session, path| lists.add_to_session(session, path))?;
+                lists.end(&hidden)
             }
             Streamed::WatchesByPath => {
                 let mut lists = Lists::begin(json, "path_to_session_ids")?;
-                control.each_watch(WatchOrder::Path, |session, path| lists.add(path, &session.0))?;
-                lists.end()
+                let hidden =
+                    control.each_watch(WatchOrder::Path, access, |session, path| lists.add(path, &session.0))?;
+                lists.end(&hidden)
             }
         }
     }
@@ -82,16 +93,23 @@ impl Streamed {
 
 impl Routes {
     /// Does not block, so that health checks find a free handler however many callers wait.
-    pub(super) fn stream(&self, command: Streamed, name: &'static str, now: Instant, wall: WallMs) -> HttpResponse {
+    pub(super) fn stream(
+        &self,
+        command: Streamed,
+        name: &'static str,
+        access: Access,
+        now: Instant,
+        wall: WallMs,
+    ) -> HttpResponse {
         let monitor = Arc::clone(&self.monitor);
-        let job = move |out: &mut dyn Write| {
+        let job = move |access: &Access, out: &mut dyn Write| {
             let mut json = Writer::new(out)?;
-            command.write(&monitor, now, wall, &mut json)?;
+            command.write(&monitor, access, now, wall, &mut json)?;
             json.field("command", &name)?;
             json.field("error", &Value::Null)?;
             Ok(json.end_object()?)
         };
-        match self.replies.enqueue(name, job) {
+        match self.replies.enqueue(name, access, job) {
             Ok((reply, worker)) => {
                 if let Some(worker) = worker {
                     worker.start();
@@ -135,11 +153,20 @@ impl<'a, 'b> Lists<'a, 'b> {
         self.add(&session.0.to_string(), path)
     }
 
-    fn end(self) -> Result<(), ReplyError> {
+    /// Only a list that leaves out paths has a field more than Apache's.
+    fn end(self, hidden: &HiddenCounts) -> Result<(), ReplyError> {
         if self.key.is_some() {
             self.json.end_list()?;
         }
-        Ok(self.json.end_object()?)
+        self.json.end_object()?;
+        if !hidden.is_empty() {
+            self.json.begin_object("session_id_to_hidden_path_count")?;
+            for (session, count) in hidden {
+                self.json.field(&session.0.to_string(), count)?;
+            }
+            self.json.end_object()?;
+        }
+        Ok(())
     }
 }
 

@@ -12,6 +12,7 @@ use serde_json::{Map, Value, json};
 use super::guard::{LoginMatch, Viewer};
 use super::queue::parse_contender;
 use super::{ApiResult, Console, Refusal, json_response, parameter, path_of};
+use crate::access::Access;
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
 use crate::monitoring::words::environment;
@@ -26,16 +27,18 @@ const HOLDERS_MAX: (usize, usize) = (500, 20);
 
 impl Console {
     /// Handles `events` or `diagnostics`. Both name users and contain log lines, so they are for operators only.
-    pub(in crate::admin) fn journal_command(&self, name: &str, request: &Request) -> HttpResponse {
+    pub(in crate::admin) fn journal_command(&self, name: &str, access: Access, request: &Request) -> HttpResponse {
+        let viewer = Viewer::from(access);
         let run = || {
-            let viewer = self.program_viewer(request);
             let tree = self.tree()?;
             if self.admit(request).is_err() && !self.is_administrator(&viewer, &tree) {
+                viewer.check_enforced_schemes()?;
                 return Err(Refusal(403, format!("{name} needs the permission ADMIN on /, or the console's login")));
             }
             let login = request.authorization.as_ref().and_then(|header| header.strip_prefix("digest "));
             let login = login.map(|login| self.check_login(login.as_bytes())).transpose()?;
-            let mut fields = if name == "events" { self.events(&viewer, &tree, request)? } else { self.diagnostics() };
+            let mut fields =
+                if name == "events" { self.events(&viewer, &tree, request)? } else { self.diagnostics(&viewer) };
             fields.extend(object(json!({
                 "members": self.monitor.admin_servers(),
                 "command": name,
@@ -112,7 +115,7 @@ impl Console {
 
     /// What a bug report needs besides the events. The configuration is the one in effect, with secrets hidden. The
     /// text of the file is left out, because its comments may contain anything.
-    fn diagnostics(&self) -> Map<String, Value> {
+    fn diagnostics(&self, viewer: &Viewer) -> Map<String, Value> {
         let config = &self.config;
         let settings = machine_defaults::effective(config)
             .into_iter()
@@ -123,7 +126,7 @@ impl Console {
             "environment": environment(),
             "configuration": settings.collect::<String>(),
             "status": self.monitor.status(),
-            "metrics": self.monitor.metrics(Vec::new(), true).unwrap_or_else(|error| format!("# {error}\n")),
+            "metrics": self.monitor.metrics(viewer, Vec::new(), true).unwrap_or_else(|error| format!("# {error}\n")),
             "log": self.telemetry.journal.log_tail(),
         }))
     }

@@ -1,4 +1,4 @@
-//! Access control for the console, and for the parts of the tree that each viewer may see.
+//! Who may open the console.
 //!
 //! Without `ringkeeper.consoleLogin`, only browsers on this machine can open the console. Other sites in such a browser
 //! could reach the port too: by a host name of their own that resolves to 127.0.0.1 (DNS rebinding), or by cross-site
@@ -9,33 +9,43 @@
 //! With that key, every viewer must authenticate. A browser sends the credentials only to this server, so `Host` can be
 //! any name.
 //!
-//! Viewers see the znodes that they may read by their ACLs. As with `addauth digest`, a viewer can add identities, in
-//! the header `Zookeeper-Auth`.
+//! [`Access`] decides which znodes a viewer sees. As with `addauth digest`, a viewer can add identities, in the header
+//! `Zookeeper-Auth`.
 
+use std::ops::Deref;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ringkeeper_core::proto::client::{Id, perms};
-use ringkeeper_core::tree::{Tree, Znode, acl};
-use ringkeeper_core::types::Zxid;
+use ringkeeper_core::tree::{Tree, Znode};
 use serde_json::json;
 
 use super::{ApiResult, Console, Refusal};
-use crate::admin::authorization::identities;
+use crate::access::{Access, HIDDEN};
+use crate::admin::authorization::access_of;
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
 
-/// The user of a request, with the identities for ACLs.
+/// The user of a request: its [`Access`], and the logins for its changes.
 pub(super) struct Viewer {
-    ids: Vec<Id>,
+    access: Access,
     /// Users with their passwords, as the browser sent them.
     logins: Vec<Vec<u8>>,
-    skip_acl: bool,
-    /// The schemes of `enforce.auth.schemes`. Without one of them, a viewer sees no znode.
-    enforced_schemes: Vec<String>,
-    /// Whether the viewer has the login of the console.
-    is_operator: bool,
+}
+
+impl Deref for Viewer {
+    type Target = Access;
+
+    fn deref(&self) -> &Access {
+        &self.access
+    }
+}
+
+impl From<Access> for Viewer {
+    fn from(access: Access) -> Viewer {
+        Viewer { access, logins: Vec::new() }
+    }
 }
 
 /// What the ACLs and the settings say about a login.
@@ -47,8 +57,6 @@ pub(super) enum LoginMatch {
     Unchecked,
 }
 
-/// The end of a path whose rest is hidden.
-const HIDDEN: &str = "/…";
 /// How long the ACLs are searched for a login, and how many are read between two looks at the clock.
 const LOGIN_TIME: Duration = Duration::from_millis(1500);
 const CHECKED_AT_ONCE: usize = 4096;
@@ -62,7 +70,7 @@ impl Console {
             return Err(refused(404, "The console is off: ringkeeper.console=false."));
         };
         let header = |name: &str| request.headers.get(name).and_then(|value| value.to_str().ok());
-        let mut viewer = self.anonymous_viewer(request);
+        let mut logins = Vec::new();
         match &console.login {
             Some(login) => {
                 let shown = header("authorization").and_then(|value| credentials(value.strip_prefix("Basic ")?));
@@ -74,8 +82,7 @@ impl Console {
                         .push(("www-authenticate", "Basic realm=\"ringkeeper\", charset=\"UTF-8\"".to_owned()));
                     return Err(response);
                 }
-                viewer.is_operator = true;
-                self.add_login(&mut viewer, shown);
+                logins.extend(shown);
             }
             None => {
                 let is_local = request.client.ip.is_loopback() && FORWARDED.iter().all(|name| header(name).is_none());
@@ -100,37 +107,25 @@ impl Console {
             let Some(shown) = credentials(shown) else {
                 return Err(refused(400, "Zookeeper-Auth must be the base64 of USER:PASSWORD"));
             };
-            self.add_login(&mut viewer, Some(shown));
+            logins.push(shown);
         }
-        Ok(viewer)
-    }
-
-    /// A viewer without a login. The server knows only the address.
-    pub(super) fn anonymous_viewer(&self, request: &Request) -> Viewer {
-        Viewer {
-            ids: vec![Id::new("ip", request.client.ip.to_string())],
-            logins: Vec::new(),
-            skip_acl: self.config.skip_acl,
-            enforced_schemes: self.config.client_auth.enforced_schemes.clone(),
-            is_operator: false,
+        if !self.config.digest_auth_enabled {
+            logins.clear();
         }
-    }
-
-    /// A viewer with a login in the form of the command `snapshot`, or without one.
-    pub(super) fn program_viewer(&self, request: &Request) -> Viewer {
-        let mut viewer = self.anonymous_viewer(request);
-        let login = request.authorization.as_ref().and_then(|login| identities(&self.config, login, request));
-        viewer.ids.extend(login.into_iter().flatten());
-        viewer
+        let ids = logins.iter().flat_map(|login| self.config.client_auth.digest_identities(login)).collect();
+        let mut access = access_of(&self.monitor, request, ids);
+        if console.login.is_some() {
+            access.admit_operator();
+        }
+        Ok(Viewer { access, logins })
     }
 
     /// Whether a program has the console's login, or may change the ACL of the root.
     pub(super) fn is_administrator(&self, viewer: &Viewer, tree: &Tree) -> bool {
         let admin = self.config.admin_server.as_ref();
         let login = admin.and_then(|admin| admin.console.as_ref()?.login.as_ref());
-        let may_administer = viewer.skip_acl || acl::check(tree.root().acl(), perms::ADMIN, &viewer.ids).is_ok();
-        login.is_some_and(|login| viewer.ids.contains(&Id::new("digest", login.as_str())))
-            || may_administer && viewer.has_enforced_scheme()
+        login.is_some_and(|login| viewer.ids().contains(&Id::new("digest", login.as_str())))
+            || viewer.has_permissions(tree.root().acl(), &[perms::ADMIN])
     }
 
     /// Refuses a password that no ACL and no setting has for this user. Blocks.
@@ -182,15 +177,6 @@ impl Console {
             (true, _) => Ok(LoginMatch::Unchecked),
         }
     }
-
-    fn add_login(&self, viewer: &mut Viewer, shown: Option<Vec<u8>>) {
-        if self.config.digest_auth_enabled
-            && let Some(shown) = shown
-        {
-            viewer.ids.extend(self.config.client_auth.digest_identities(&shown));
-            viewer.logins.push(shown);
-        }
-    }
 }
 
 fn user_of(login: &[u8]) -> String {
@@ -216,10 +202,6 @@ fn names_this_machine(host: &str) -> bool {
 }
 
 impl Viewer {
-    pub(super) fn ids(&self) -> &[Id] {
-        &self.ids
-    }
-
     pub(super) fn logins(&self) -> &[Vec<u8>] {
         &self.logins
     }
@@ -227,39 +209,25 @@ impl Viewer {
     /// Whether the viewer has the login of the super user, that of the console, or one in an ACL on the way to the
     /// znode. Any other login could be invented.
     pub(super) fn is_known(&self, console_login: Option<&str>, tree: &Tree, path: &str) -> bool {
-        let is_own = |id: &Id| id.scheme == "digest" && self.ids.contains(id);
+        let is_own = |id: &Id| id.scheme == "digest" && self.ids().contains(id);
         let is_named =
             |znode: Znode<'_>| znode.acl().entries().unwrap_or_default().iter().any(|entry| is_own(&entry.id));
-        if self.ids.iter().any(|id| id.scheme == "super" || (is_own(id) && Some(&*id.id) == console_login)) {
+        if self.ids().iter().any(|id| id.scheme == "super" || (is_own(id) && Some(&*id.id) == console_login)) {
             return true;
         }
         tree.nodes_along(path).into_iter().any(is_named)
     }
 
-    /// Whether the viewer has an identity that clients need too.
-    fn has_enforced_scheme(&self) -> bool {
-        let is_accepted = |id: &Id| id.scheme == "super" || self.enforced_schemes.contains(&id.scheme);
-        self.enforced_schemes.is_empty() || self.is_operator || self.ids.iter().any(is_accepted)
-    }
-
-    /// Refuses viewers without such an identity, as clients are refused.
+    /// Refuses viewers who lack what the server demands of clients.
     pub(super) fn check_enforced_schemes(&self) -> Result<(), Refusal> {
-        if self.has_enforced_scheme() {
-            return Ok(());
-        }
-        let schemes = self.enforced_schemes.iter().map(|scheme| &**scheme).collect::<Vec<_>>().join(" or ");
-        Err(Refusal(403, format!("This server answers only after a login with {schemes} (enforce.auth.schemes)")))
-    }
-
-    /// Whether the viewer may see the data and the names of the children.
-    pub(super) fn may_read(&self, znode: Znode<'_>) -> bool {
-        self.has_enforced_scheme() && (self.skip_acl || acl::check(znode.acl(), perms::READ, &self.ids).is_ok())
+        self.unmet_demand().map_or(Ok(()), |demand| Err(Refusal(403, demand.to_string())))
     }
 
     /// Refuses a path that the viewer may see only in part, because the response would reveal whether the znode exists.
     pub(super) fn check_known(&self, tree: &Tree, path: &str) -> Result<(), Refusal> {
         let shown = self.visible(tree, path);
         let Some(above) = shown.strip_suffix(HIDDEN) else { return Ok(()) };
+        self.check_enforced_schemes()?;
         Err(Refusal(
             403,
             match tree.get(above) {
@@ -269,50 +237,6 @@ impl Viewer {
                 _ => format!("An ACL above {path} does not let you know what is there"),
             },
         ))
-    }
-
-    /// The part of a path that the viewer may see. Viewers see a name if they may read its parent. [`HIDDEN`] replaces
-    /// the rest, and everything below a deleted znode.
-    pub(super) fn visible(&self, tree: &Tree, path: &str) -> String {
-        self.visible_at(tree, path, None)
-    }
-
-    /// The same for the path of a past write. A znode that was created later does not count: its predecessor may have
-    /// had another ACL.
-    pub(super) fn visible_at(&self, tree: &Tree, path: &str, zxid: Option<Zxid>) -> String {
-        self.visible_as_recorded(tree, path, zxid, 0)
-    }
-
-    /// The same if everybody could list the names in the first `public_bytes` at that time. These appear below deleted
-    /// znodes too.
-    pub(super) fn visible_as_recorded(
-        &self,
-        tree: &Tree,
-        path: &str,
-        zxid: Option<Zxid>,
-        public_bytes: usize,
-    ) -> String {
-        // One multi may have deleted the path, and then replaced a znode above it.
-        let exists = tree.get(path).is_some();
-        let existed = |znode: &Znode<'_>| {
-            zxid.is_none_or(|zxid| znode.meta().czxid < zxid || znode.meta().czxid == zxid && exists)
-        };
-        if self.has_enforced_scheme() && (self.skip_acl || self.ids.iter().any(|id| id.scheme == "super")) {
-            return path.to_owned();
-        }
-        let mut descent = tree.nodes_along(path).into_iter();
-        let mut parent = descent.next();
-        let mut end = 0;
-        for name in path.split('/').skip(1).filter(|name| !name.is_empty()) {
-            let was_public = end + 1 + name.len() <= public_bytes && self.has_enforced_scheme();
-            if !parent.map_or(was_public, |parent| self.may_read(parent)) {
-                // In an invalid path, which a failed request may have, `end` can be within a character.
-                return format!("{}{HIDDEN}", &path[..path.floor_char_boundary(end)]);
-            }
-            end += 1 + name.len();
-            parent = parent.and(descent.next()).filter(existed);
-        }
-        path.to_owned()
     }
 }
 

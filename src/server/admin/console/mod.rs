@@ -17,6 +17,7 @@ use self::changes::Change;
 use self::guard::Viewer;
 use super::commands::object;
 use super::http::{CONSOLE, HttpRequest as Request, HttpResponse};
+use crate::access::Access;
 use crate::admin::rates;
 use crate::config::Config;
 use crate::control::{Control, QueryError};
@@ -198,13 +199,13 @@ impl Console {
     }
 
     /// Handles the command `activity`, for programs that may not open the console, such as those on other machines.
-    pub(super) fn activity_command(&self, request: &Request, now: Instant) -> HttpResponse {
+    pub(super) fn activity_command(&self, access: Access, request: &Request, now: Instant) -> HttpResponse {
         // Only its own clients, because `top` queries each member.
         let addresses = |sessions: Vec<SessionId>| {
             let clients = self.control.clients(move |_| sessions.clone()).into_iter().flatten();
             clients.map(|(session, client)| (session, client.address)).collect()
         };
-        json_response(self.api_activity(&self.program_viewer(request), &request.query, now, addresses))
+        json_response(self.api_activity(&Viewer::from(access), &request.query, now, addresses))
     }
 
     /// Metrics of the last seconds, up to a day.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::RunError;
+use crate::access::Access;
 use crate::admin::{Routes, http};
 use crate::config::{ClientAddr, Config};
 use crate::monitoring::Monitor;
@@ -59,7 +60,7 @@ pub(super) fn serve_http(config: &Config, monitor: &Arc<Monitor>, clock: Clock) 
     if let Some(metrics) = &config.metrics_port {
         let monitor = Arc::clone(monitor);
         let of_process = metrics.of_process;
-        let render = move |wanted| monitor.metrics(wanted, of_process);
+        let render = move |wanted| monitor.metrics(&Access::unrestricted(), wanted, of_process);
         let handler = Arc::new(move |request: http::HttpRequest| http::HttpResponse::metrics(&request, &render));
         let bound = http_socket(&metrics.addr)
             .and_then(|socket| http::Port::new(socket, METRICS_IDLE, handler))

@@ -6,6 +6,8 @@ use ringkeeper_core::auth::check_identity;
 use ringkeeper_core::proto::client::Id;
 use ringkeeper_core::tree::DataTree;
 
+use crate::telemetry::journal::log_tap::STALE_ACL;
+
 /// Most identities that are named at one start.
 const NAMED_MAX: usize = 20;
 
@@ -23,7 +25,7 @@ pub(super) fn warnings(data_tree: &DataTree) -> Vec<String> {
             let Id { scheme, id } = &entry.id;
             let path = String::from_utf8_lossy(if path.is_empty() { b"/" } else { path });
             warnings.push(format!(
-                "Znodes such as {path:?} have an ACL entry for the {scheme} identity {id:?}, which is empty or was \
+                "{STALE_ACL}{path:?} have an ACL entry for the {scheme} identity {id:?}, which is empty or was \
                  decoded wrongly. Replace these entries (docs/security.md, \"Changed identities\")"
             ));
         }

@@ -95,15 +95,17 @@ impl PortOwner for ClientPort {
         moving_port::open_at(address.clone(), self.backlog).await
     }
 
-    fn listen(self: &Rc<Self>, address: HostPort, _: SocketAddr, socket: ListeningSocket) {
+    fn listen(self: &Rc<Self>, address: HostPort, bound: SocketAddr, socket: ListeningSocket) {
         tracing::info!("The {} port is now {address}", self.kind.word());
         self.open.replace(Some(address));
+        self.ordering_shard.telemetry().client_port_moved(self.kind, Some(bound.ip()));
         self.ordering_shard.listen_for_clients(self.kind, Some(socket));
     }
 
     fn close(&self, address: &HostPort) {
         // A newer socket has already replaced the one for an old address.
         if self.open.borrow_mut().take_if(|open| open == address).is_some() {
+            self.ordering_shard.telemetry().client_port_moved(self.kind, None);
             self.ordering_shard.listen_for_clients(self.kind, None);
         }
     }

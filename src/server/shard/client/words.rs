@@ -6,6 +6,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::io::Write;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -15,6 +16,7 @@ use ringkeeper_core::cnxn::{Cnxns, PendingCommand};
 use ringkeeper_core::types::CnxnId;
 
 use super::ClientShard;
+use crate::access::Access;
 use crate::monitoring::replies::{Piece, Reply};
 use crate::monitoring::words::failure_text;
 use crate::runtime;
@@ -67,7 +69,9 @@ impl ClientShard {
         let number = self.number;
         let now = self.clock.now();
         let wall = self.clock.wall();
-        match self.monitor.words.enqueue(word.word(), move |out| monitor.write_word(word, number, now, wall, out)) {
+        let job = move |access: &Access, out: &mut dyn Write| monitor.write_word(word, number, access, now, wall, out);
+        // Of the words that name znodes, none is enabled by default.
+        match self.monitor.words.enqueue(word.word(), Access::unrestricted(), job) {
             Ok((reply, worker)) => {
                 if let Some(worker) = worker {
                     // A thread that this one starts would be pinned to its core.

@@ -15,16 +15,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeeper_core::node::ordering::{Engine, ShutdownState};
-use ringkeeper_core::tree::DataTree;
 use ringkeeper_core::tree::snapshot_format::SnapshotSource;
+use ringkeeper_core::tree::{DataTree, Tree};
 use ringkeeper_core::types::{Epoch, Zxid};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::peer::restore::{epoch_after, last_of};
 use ringkeeper_core::zab::peer::{Event, Peer};
 use ringkeeper_storage::directory::BEFORE_RESTORE;
 use ringkeeper_storage::meta::epoch;
+use ringkeeper_storage::snapshot::SnapshotFile;
 
+use crate::access::{Access, TreeRight};
 use crate::config::Config;
+use crate::control::backups::BackupError;
 use crate::control::{BackupRequest, Control};
 use crate::runtime;
 use crate::shard::disk::upkeep::Upkeep;
@@ -63,9 +66,9 @@ impl Backups {
             // A dropped receiver means that the client has given up.
             match self.control.take_backup_request() {
                 None => runtime::sleep(IDLE_PAUSE).await,
-                Some(BackupRequest::Snapshot(reply)) => drop(reply.send(self.upkeep.snapshot_now().await)),
-                Some(BackupRequest::Restore(data_tree, last, reply)) => {
-                    let restored = self.restore(*data_tree, last).await;
+                Some(BackupRequest::Snapshot(reply)) => drop(reply.send(self.snapshot().await)),
+                Some(BackupRequest::Restore(data_tree, last, access, reply)) => {
+                    let restored = self.restore(*data_tree, last, &access).await;
                     if restored.is_err() {
                         self.upkeep.discard_prepared().await;
                     }
@@ -75,10 +78,37 @@ impl Backups {
         }
     }
 
+    async fn snapshot(&self) -> Result<(SnapshotFile, Tree), BackupError> {
+        // The snapshot takes its version in the same turn.
+        let tree = self.head_tree()?;
+        let file = self.upkeep.snapshot_now().await?;
+        assert_eq!(file.zxid, tree.zxid());
+        Ok((file, tree))
+    }
+
+    fn head_tree(&self) -> Result<Tree, String> {
+        let ordering = self.ordering_shard.ordering().borrow();
+        let (head, _) = ordering
+            .safe_state()
+            .ok_or("the server serves no clients at the moment, or its tree differs from the leader's")?;
+        Ok(head.tree().clone())
+    }
+
+    /// Checks the tree that is about to be replaced. It may have got ACLs since the request arrived.
+    async fn check_right(&self, access: &Access) -> Result<(), BackupError> {
+        if access.is_unrestricted() {
+            return Ok(());
+        }
+        let tree = self.head_tree()?;
+        let access = access.clone();
+        let is_allowed = runtime::blocking(move || access.has_right(&tree, TreeRight::Change)).await;
+        if is_allowed { Ok(()) } else { Err(BackupError::Forbidden) }
+    }
+
     /// `last` is the last transaction in the restored state. Returns the zxid that the state gets here.
-    async fn restore(&self, data_tree: DataTree, last: Zxid) -> Result<Zxid, String> {
+    async fn restore(&self, data_tree: DataTree, last: Zxid, access: &Access) -> Result<Zxid, BackupError> {
         if last >= last_of(Epoch(Epoch::MAX.0 - 2)) {
-            return Err(format!("its last transaction, {last}, is too close to the largest possible zxid"));
+            return Err(format!("its last transaction, {last}, is too close to the largest possible zxid").into());
         }
         let is_standalone = !self.ordering_shard.is_ensemble_member();
         let zxid = if is_standalone { self.standalone_restore_zxid(last)? } else { self.end_of_epoch(last).await? };
@@ -96,8 +126,9 @@ impl Backups {
         // The kept history begins with this snapshot.
         self.upkeep.snapshot_now().await?;
         if is_standalone {
-            self.restore_standalone(data_tree, source).await?;
+            self.restore_standalone(data_tree, source, access).await?;
         } else {
+            self.check_right(access).await?;
             self.restore_ensemble(data_tree, zxid).await?;
         }
         tracing::warn!(
@@ -114,7 +145,12 @@ impl Backups {
         Ok(last_of(epoch_after(last.max(newest.tree().zxid()))))
     }
 
-    async fn restore_standalone(&self, data_tree: DataTree, source: SnapshotSource) -> Result<(), String> {
+    async fn restore_standalone(
+        &self,
+        data_tree: DataTree,
+        source: SnapshotSource,
+        access: &Access,
+    ) -> Result<(), BackupError> {
         self.ordering_shard.stop_serving();
         loop {
             match self.ordering_shard.shutdown_state() {
@@ -122,20 +158,24 @@ impl Backups {
                 ShutdownState::Complete(_) => break,
                 ShutdownState::Incomplete => {
                     self.ordering_shard.resume_serving(None);
-                    return Err("the last writes did not reach the disk within 5 s".to_owned());
+                    return Err("the last writes did not reach the disk within 5 s".to_owned().into());
                 }
             }
+        }
+        if let Err(error) = self.check_right(access).await {
+            self.ordering_shard.resume_serving(None);
+            return Err(error);
         }
         let dir = self.config.snapshot_dir();
         let next = Epoch(source.tree.zxid().epoch()).next();
         if let Err(error) = runtime::file_io(move || epoch::raise(&dir, next)).await {
             self.ordering_shard.resume_serving(None);
-            return Err(error.to_string());
+            return Err(error.to_string().into());
         }
         if let Err(error) = self.upkeep.replace(source).await {
             // The disk contains one of the two states, and the next start decides which.
             self.ordering_shard.fail(format!("the restored state could not replace the data on disk: {error}"));
-            return Err(error.to_string());
+            return Err(error.to_string().into());
         }
         self.ordering_shard.resume_serving(Some((self.standalone_engine)(data_tree)));
         Ok(())

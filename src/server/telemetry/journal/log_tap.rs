@@ -99,6 +99,9 @@ impl<S: Subscriber> Layer<S> for LogTap {
 const QUOTA: &str = "Quota exceeded: ";
 /// How a line about a large reply begins. As after [`QUOTA`], a path follows, and then the rest in brackets.
 pub(crate) const LARGE_REPLY: &str = "Large reply: ";
+/// How a line about an outdated ACL entry begins. It names a znode and an identity.
+pub(crate) const STALE_ACL: &str = "Znodes such as ";
+const STALE_ACL_REDACTED: &str = "An ACL has an identity that is empty or was decoded wrongly. The server log names it";
 const AUTH_FAILED: &str = "Authentication failed";
 const SCHEME: &str = "Authentication failed for scheme";
 
@@ -108,6 +111,7 @@ fn redacted(line: String) -> (String, Option<ZnodeEntry>) {
     let prefix = if line.starts_with(LARGE_REPLY) { LARGE_REPLY } else { QUOTA };
     match line.split_once(prefix).and_then(|(_, rest)| rest.rsplit_once(" [")) {
         _ if line.starts_with(SCHEME) => (AUTH_FAILED.to_owned(), None),
+        _ if line.starts_with(STALE_ACL) => (STALE_ACL_REDACTED.to_owned(), None),
         Some((path, limit)) => {
             let path = path[..path.floor_char_boundary(LINE_BYTES_MAX)].to_owned();
             (format!("{prefix}[{limit}"), Some(ZnodeEntry { path, ..ZnodeEntry::default() }))
@@ -148,4 +152,17 @@ fn event_of(level: Level, line: &str) -> Option<(Kind, String)> {
         _ => return None,
     };
     Some((kind, line.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_lose_the_paths_of_znodes() {
+        for prefix in [QUOTA, LARGE_REPLY, STALE_ACL] {
+            let (line, _) = redacted(format!("{prefix}/vault/secret [details]"));
+            assert!(!line.contains("secret"), "{line}");
+        }
+    }
 }
