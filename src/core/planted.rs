@@ -246,11 +246,19 @@ pub enum Bug {
     PingWaitsForEver,
     /// A stopping leader still answers votes, and a follower that has joined it stays with it after its restart.
     StoppedLeaderFollowed,
+    /// A job continues after the server has dropped its tree, and reports existing znodes as deleted.
+    JobOutlivesTree,
+    /// A job continues on a closing connection, and its reply covers the events that were dropped meanwhile.
+    JobOutlivesConnection,
+    /// A replay continues after a snapshot has replaced the history, skips the lost changes, and replies.
+    ReplaySkipsLostHistory,
+    /// The reply to a `setWatches` has the newest zxid, although the client may have further watches to restore.
+    BatchReplyShowsNewest,
 }
 
 impl Bug {
     /// The bugs that the simulator searches for.
-    pub const ALL: [Bug; 97] = [
+    pub const ALL: [Bug; 101] = [
         Bug::AckBeforeFlush,
         Bug::EpochBeforeHistory,
         Bug::NewLeaderAckBeforeFlush,
@@ -348,6 +356,10 @@ impl Bug {
         Bug::PingOvertakesRequest,
         Bug::PingWaitsForEver,
         Bug::StoppedLeaderFollowed,
+        Bug::JobOutlivesTree,
+        Bug::JobOutlivesConnection,
+        Bug::ReplaySkipsLostHistory,
+        Bug::BatchReplyShowsNewest,
     ];
 }
 

@@ -26,6 +26,7 @@
 //! | `Lease` | a client is disconnected before its session expires (`leases.rs`) |
 //! | `KeptAlive` | a client that the server keeps waiting keeps its session and its connection (`waits.rs`) |
 //! | `Released` | a dead client's session ends within a bound (`waits.rs`) |
+//! | `DeferredWork` | an idle server has no memory charged for deferred work (`jobs.rs`) |
 //! | `Holding` | clients stay connected while there is no leader, but not for long |
 //! | `Undisturbed` | a short disturbance closes no connection (`hiccups.rs`) |
 //! | `Protocol` | servers of one kind accept all messages of each other |
@@ -87,6 +88,8 @@ pub struct Checker {
     known: BTreeMap<Zxid, LoggedTransaction>,
     /// All committed transactions, in order.
     committed: Vec<Zxid>,
+    /// The zxids of restored backups. Each counts as a transaction.
+    restores: BTreeSet<Zxid>,
     /// The digest of the tree after some transactions, and the server that showed it first.
     digests: BTreeMap<Zxid, (u64, usize)>,
     /// The timeouts of the open sessions after some transactions. The digest does not cover them.
@@ -173,6 +176,12 @@ impl Checker {
             let known = known.before;
             self.violated("TotalOrder", format!("server {server} logs {zxid} behind {before}, others behind {known}"));
         }
+    }
+
+    /// The backup of a new ensemble follows the last committed transaction, as `zxid`.
+    pub fn restores_empty(&mut self, zxid: Zxid) {
+        self.known.insert(zxid, LoggedTransaction { payload: Bytes::new(), before: self.last_committed() });
+        self.restores.insert(zxid);
     }
 
     /// A standalone server starts with the transactions in its log, up to `zxid`. Later ones are lost, and their zxids
@@ -280,6 +289,10 @@ impl Checker {
         for zxid in chain.into_iter().rev() {
             let payload = self.known[&zxid].payload.clone();
             self.committed.push(zxid);
+            if self.restores.contains(&zxid) {
+                self.model.restore_empty(zxid);
+                continue;
+            }
             match LoggedTxn::decode(&payload) {
                 Ok(logged) => {
                     self.keeps_order(zxid, &logged);

@@ -22,6 +22,7 @@ use crate::world::{World, WorldEvent, note};
 
 mod leaving;
 mod login;
+mod long_reads;
 mod pings;
 mod watcher;
 
@@ -43,6 +44,7 @@ enum Op {
     Get { path: String, watch: bool },
     Exists { path: String, watch: bool },
     Children { path: String, watch: bool },
+    MultiRead(Vec<Op>),
     Sync,
     Close,
     Reconfig { joining: Option<String>, leaving: Option<String> },
@@ -64,6 +66,7 @@ impl Op {
             Op::Get { .. } => OpCode::GetData,
             Op::Exists { .. } => OpCode::Exists,
             Op::Children { .. } => OpCode::GetChildren2,
+            Op::MultiRead(_) => OpCode::MultiRead,
             Op::Sync => OpCode::Sync,
             Op::Close => OpCode::CloseSession,
             Op::Reconfig { .. } => OpCode::Reconfig,
@@ -91,9 +94,10 @@ impl Op {
                 out.put_string(path);
                 out.put_int(-1);
             }
-            Op::Multi(parts) => {
+            Op::Multi(parts) | Op::MultiRead(parts) => {
                 for part in parts {
-                    MultiHeader { op: part.code() as i32, done: false, err: -1 }.encode(out);
+                    let code = if matches!(part, Op::Children { .. }) { OpCode::GetChildren } else { part.code() };
+                    MultiHeader { op: code as i32, done: false, err: -1 }.encode(out);
                     part.encode(out);
                 }
                 MultiHeader::END.encode(out);
@@ -153,6 +157,9 @@ pub struct Client {
     session: Option<(SessionId, Vec<u8>)>,
     wanted_ms: i32,
     timeout_ms: i32,
+    /// The newest zxid of a reply. As in ZooKeeper's clients, the next server learns only this one.
+    replied_zxid: Zxid,
+    /// The same with the events of this connection.
     last_zxid: Zxid,
     next_xid: i32,
     pending: VecDeque<Pending>,
@@ -161,8 +168,8 @@ pub struct Client {
     login: Option<(i32, login::Expected)>,
     /// Watches, each with the zxid of the state at which it was set.
     watches: BTreeMap<(Kind, String), Zxid>,
-    /// Set from the restore of watches until the next reply with a new zxid: the last one that the client has seen.
-    rearming: Option<Zxid>,
+    /// Set from the restore of watches until the next reply that may show a new state.
+    is_rearming: bool,
     input: BytesMut,
     heard_us: u64,
     sent_us: u64,
@@ -171,6 +178,8 @@ pub struct Client {
     pub wrote_us: u64,
     /// Whether the client only keeps its session alive.
     pub silent: bool,
+    /// Whether it sends nothing, and neither closes its connection nor opens one.
+    pub is_frozen: bool,
     values: u64,
     /// Least size of its values, in bytes.
     data_bytes: usize,
@@ -181,6 +190,8 @@ pub struct Client {
     habits: Random,
     /// See [`Options::quotas`].
     quota_percent: usize,
+    /// See [`Options::jobs`].
+    has_long_reads: bool,
     /// Whether it only reads over this connection, so that it never waits for a leader.
     reads: bool,
     /// The server at which it only reads, with the longest timeout.
@@ -206,19 +217,21 @@ impl Client {
             session: None,
             wanted_ms,
             timeout_ms: wanted_ms,
+            replied_zxid: Zxid::ZERO,
             last_zxid: Zxid::ZERO,
             next_xid: 1,
             pending: VecDeque::new(),
             pings: VecDeque::new(),
             login: None,
             watches: BTreeMap::new(),
-            rearming: None,
+            is_rearming: false,
             input: BytesMut::new(),
             heard_us: 0,
             sent_us: 0,
             asks_at_us: 0,
             wrote_us: 0,
             silent: false,
+            is_frozen: false,
             values: 0,
             // Large values fill a small disk faster.
             data_bytes: if options.is_alone() { 4000 } else { 0 },
@@ -226,6 +239,7 @@ impl Client {
             wants: None,
             habits: Random::new(options.seed ^ (index as u64 + 1) << 40 ^ u64::from_le_bytes(*b"habits..")),
             quota_percent: options.quotas() as usize,
+            has_long_reads: options.jobs() > 0,
             reads: false,
             reads_at: None,
             left: Vec::new(),
@@ -245,6 +259,14 @@ impl Client {
     /// Cancels a planned reconfiguration, and lets the client go to any server again.
     pub fn keeps_members(&mut self) {
         (self.wants, self.reads_at) = (None, None);
+    }
+
+    /// Lets the client connect only to this server.
+    pub fn stays_at(&mut self, server: usize) {
+        self.reads_at = Some(server);
+        if self.state == State::Connecting {
+            self.state = State::Idle;
+        }
     }
 
     pub fn describe(&self) -> String {
@@ -274,6 +296,9 @@ impl Client {
     fn choose(&mut self) -> Op {
         if self.quota_percent > 0 && self.habits.chance(self.quota_percent) {
             return self.choose_quota();
+        }
+        if self.has_long_reads && self.habits.chance(long_reads::PERCENT) {
+            return self.choose_long_read();
         }
         self.values += 1;
         let mut data = format!("{}-{}", self.index, self.values).into_bytes();
@@ -324,6 +349,9 @@ impl World {
         let next_us =
             think_us.min(timeout_us / 8) / 2 + client.chance.below(think_us.min(timeout_us / 8) as usize) as u64;
         self.after(next_us.max(500), WorldEvent::Client { client: index });
+        if self.clients[index].is_frozen {
+            return;
+        }
         self.deliver_late_writes(index);
         let client = &mut self.clients[index];
         match client.state {
@@ -390,9 +418,7 @@ impl World {
 
     /// Lets a client ask for the newest state, even if it waits for other answers.
     pub fn client_syncs(&mut self, index: usize) {
-        if self.clients[index].state == State::Connected {
-            self.client_asks(index, Op::Sync);
-        }
+        self.client_asks_if_connected(index, Op::Sync);
     }
 
     fn client_asks(&mut self, index: usize, op: Op) {
@@ -446,7 +472,7 @@ impl World {
         client.input.clear();
         let (session, password) = client.session.clone().unwrap_or((SessionId::NONE, vec![0; 16]));
         let request = ConnectRequest {
-            last_zxid_seen: client.last_zxid,
+            last_zxid_seen: client.replied_zxid,
             timeout_ms: client.wanted_ms,
             session,
             password,
@@ -459,7 +485,7 @@ impl World {
         self.send(index, conn, &bytes);
     }
 
-    fn client_hangs_up(&mut self, index: usize) {
+    pub fn client_hangs_up(&mut self, index: usize) {
         if let Some(conn) = self.clients[index].conn {
             note!(self, "client {} hangs up", index + 1);
             self.close(index, conn);
@@ -489,7 +515,8 @@ impl World {
         client.pending.clear();
         client.pings.clear();
         client.login = None;
-        client.rearming = None;
+        client.is_rearming = false;
+        client.last_zxid = client.replied_zxid;
         if closed {
             // The request may have been executed or not. Either way, the session has ended.
             self.client_forgets_session(index);
@@ -501,6 +528,7 @@ impl World {
         if let Some((session, _)) = client.session.take() {
             self.checker.signs.remove(&session);
         }
+        client.replied_zxid = Zxid::ZERO;
         client.last_zxid = Zxid::ZERO;
         client.watches.clear();
         client.watcher.iter_mut().for_each(|watcher| *watcher = Default::default());
@@ -569,13 +597,19 @@ impl World {
         self.checker.signs.insert(session, sign);
         self.client_logs_in(index);
         self.watcher_connected(index);
+        self.client_restores_watches(index);
+    }
+
+    /// Like Java's client, sends all batches at once, each with the same zxid.
+    fn client_restores_watches(&mut self, index: usize) {
         let client = &mut self.clients[index];
-        if !client.watches.is_empty() {
-            let seen = client.last_zxid;
-            client.rearming = Some(seen);
-            let mut lists: [Vec<String>; 3] = Default::default();
-            for (kind, path) in client.watches.keys() {
-                lists[*kind as usize].push(path.clone());
+        let seen = client.replied_zxid;
+        let watches: Vec<(Kind, String)> = client.watches.keys().cloned().collect();
+        client.is_rearming = !watches.is_empty();
+        for batch in watches.chunks(client.batch_length()) {
+            let mut lists: [Vec<&str>; 3] = Default::default();
+            for (kind, path) in batch {
+                lists[*kind as usize].push(path);
             }
             self.client_sends(index, XID_SET_WATCHES, OpCode::SetWatches, |out| {
                 out.put_long(seen.0);
@@ -596,13 +630,17 @@ impl World {
             return self.watcher_gets_event(index, zxid, &mut r);
         }
         if header.xid == XID_SET_WATCHES {
-            self.client_restored_watches(index, zxid);
-            return Ok(());
+            self.watcher_is_restored(index);
+            // A further batch of watches may follow. A newer zxid must be true of those too.
+            if zxid <= self.clients[index].replied_zxid {
+                return Ok(());
+            }
         }
         self.watcher_gets_reply(index, header);
         if zxid > Zxid::ZERO {
             if header.xid != XID_EVENT {
                 self.client_watches_again(index, zxid);
+                self.clients[index].replied_zxid = zxid;
             }
             let client = &mut self.clients[index];
             self.checker.tells(client.conn, zxid);
@@ -623,7 +661,7 @@ impl World {
         match header.xid {
             XID_EVENT => return self.client_sees_event(index, zxid, &mut r),
             XID_PING => return self.client_gets_ping_reply(index),
-            XID_ADD_WATCH => {}
+            XID_ADD_WATCH | XID_SET_WATCHES => {}
             xid => {
                 // Tokens are answered at once, before earlier requests.
                 if let Some((_, expected)) = self.clients[index].login.take_if(|(token, _)| *token == xid) {
@@ -788,20 +826,27 @@ impl World {
             let what = format!("a read is answered at {zxid}, and another client of the server knew {}", pending.told);
             self.checker.violated("SharedView", what);
         }
-        let (path, watch) = match &pending.op {
-            Op::Get { path, watch } | Op::Exists { path, watch } | Op::Children { path, watch } => (path, *watch),
+        match &pending.op {
             Op::Sync => {
                 if zxid < pending.floor {
                     let floor = pending.floor;
                     self.checker.violated("Linearizability", format!("a sync is answered at {zxid}, before {floor}"));
                 }
-                return Ok(());
+                Ok(())
             }
-            op => return Err(format!("{op:?} is no read")),
+            Op::MultiRead(parts) if err == 0 => self.check_multi_read(index, parts, zxid, r),
+            op => self.check_znode(index, op, zxid, err, r),
+        }
+    }
+
+    /// Checks the result of a read of one znode, and records its watch.
+    fn check_znode(&mut self, index: usize, op: &Op, zxid: Zxid, err: i32, r: &mut Reader<'_>) -> Result<(), String> {
+        let (Op::Get { path, watch } | Op::Exists { path, watch } | Op::Children { path, watch }) = op else {
+            return Err(format!("{err} for {op:?}"));
         };
         let mut what = None;
         let node = self.checker.model.at(path, zxid);
-        match (&pending.op, node) {
+        match (op, node) {
             (_, None) if err == code::NO_NODE => {}
             (_, None) => what = Some(format!("{err}, and it is not there")),
             (_, Some(_)) if err != 0 => what = Some(format!("{err}, and it is there")),
@@ -830,13 +875,13 @@ impl World {
         if let Some(what) = what {
             self.checker.violated("SessionOrder", format!("client {} reads {path} at {zxid}: {what}", index + 1));
         }
-        let kind = match (&pending.op, there) {
+        let kind = match (op, there) {
             (Op::Children { .. }, true) => Some(Kind::Child),
             (Op::Get { .. } | Op::Exists { .. }, true) => Some(Kind::Data),
             (Op::Exists { .. }, false) => Some(Kind::Exist),
             _ => None,
         };
-        if let Some(kind) = kind.filter(|_| watch) {
+        if let Some(kind) = kind.filter(|_| *watch) {
             let watches = &mut self.clients[index].watches;
             // A server has one watch for both requests, since the first one.
             watches.entry((kind, path.clone())).or_insert(zxid);
@@ -844,20 +889,10 @@ impl World {
         Ok(())
     }
 
-    /// A further `setWatches` might follow, so the reply must show nothing new.
-    fn client_restored_watches(&mut self, index: usize, zxid: Zxid) {
-        self.watcher_is_restored(index);
-        let last = self.clients[index].last_zxid;
-        if zxid > last {
-            let what = format!("client {} is shown {zxid} after {last}, while it restores its watches", index + 1);
-            self.checker.violated("WatchOrder", what);
-        }
-    }
-
     /// The client must not see a change before its event.
     fn check_owed_events(&mut self, index: usize, seen: Zxid) {
         let client = &self.clients[index];
-        if client.rearming.is_some() {
+        if client.is_rearming {
             return;
         }
         let owed = client.watches.iter().find_map(|((kind, path), set)| {
@@ -880,13 +915,18 @@ impl World {
             kind if kind == EventType::NodeDeleted as i32 => &[Kind::Data, Kind::Exist, Kind::Child],
             _ => &[Kind::Data, Kind::Exist],
         };
+        let is_deletion = kind == EventType::NodeDeleted as i32;
         let mut fired = false;
         for kind in kinds {
             let removed = self.clients[index].watches.remove(&(*kind, path.clone()));
             let set = removed.filter(|set| *set < zxid || zxid < Zxid::ZERO);
             if let Some(set) = set {
                 let upto = if zxid > Zxid::ZERO { zxid } else { self.checker.last_committed() };
-                fired |= self.checker.model.changed(&path, *kind == Kind::Child, set, upto).is_some();
+                let model = &self.checker.model;
+                fired |= match is_deletion {
+                    true => model.is_deleted(&path, set, upto),
+                    false => model.changed(&path, *kind == Kind::Child, set, upto).is_some(),
+                };
             }
         }
         // The watch may have been set by a read on this connection, whose reply comes before the event.
@@ -900,14 +940,16 @@ impl World {
     /// Watches without an event before this reply must still be valid: nothing has changed since they were set.
     fn client_watches_again(&mut self, index: usize, zxid: Zxid) {
         let client = &mut self.clients[index];
-        let Some(seen) = client.rearming.take() else { return };
+        if !std::mem::take(&mut client.is_rearming) {
+            return;
+        }
         let model = &self.checker.model;
         let mut lost = None;
         for ((kind, path), set) in &mut client.watches {
             let node = model.at(path, zxid);
             let is_as_it_was = match (kind, node) {
-                (Kind::Data, Some(node)) => node.mzxid <= seen,
-                (Kind::Child, Some(node)) => node.pzxid <= seen,
+                (Kind::Data, Some(node)) => node.mzxid <= *set,
+                (Kind::Child, Some(node)) => node.pzxid <= *set,
                 (Kind::Exist, node) => node.is_none(),
                 (_, None) => false,
             };

@@ -121,6 +121,7 @@ impl World {
             }
             DiskStep::Cuts(zxid) => {
                 note!(self, "{id} cuts its log after {zxid}");
+                self.counts.truncations += 1;
                 self.servers[server].disk.health().log_ends();
             }
             DiskStep::SetsAside => {

@@ -111,6 +111,23 @@ impl Model {
         None
     }
 
+    /// Whether a transaction after `after` and up to `upto` has deleted the znode.
+    pub fn is_deleted(&self, path: &str, after: Zxid, upto: Zxid) -> bool {
+        let czxid = |zxid| self.at(path, zxid).map(|node| node.czxid);
+        czxid(after).is_some() && czxid(after) != czxid(upto)
+    }
+
+    /// The backup of a new ensemble replaces all znodes, and ends all sessions.
+    pub fn restore_empty(&mut self, zxid: Zxid) {
+        let empty = Model::new();
+        for path in self.paths.keys().cloned().collect::<Vec<_>>() {
+            if self.now(&path) != empty.now(&path) {
+                self.put(zxid, &path, empty.now(&path).cloned());
+            }
+        }
+        self.closed.extend(std::mem::take(&mut self.sessions).into_keys().map(|session| (session, zxid)));
+    }
+
     pub fn is_open(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)
     }

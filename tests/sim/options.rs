@@ -6,7 +6,7 @@ use std::fmt;
 use ringkeeper_core::zab::history::Limits;
 use ringkeeper_testkit::Random;
 
-use crate::{final_fault, mishaps, rolling_restart, waits};
+use crate::{final_fault, jobs, mishaps, rolling_restart, waits};
 
 /// For each kind of fault, an option contains the number of times that it happens.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +95,7 @@ options! {
     pings: "Percentage of requests that a ping follows at once. No seed has any.",
     hiccups: "Short disturbances after the other faults: see `hiccups.rs`. No seed has any.",
     waits: "Times that flushes hang under lock holders, instead of all other faults: see `waits.rs`. No seed has any.",
+    jobs: "Faults that meet a suspended job, instead of all other faults: see `jobs.rs`. No seed has any.",
     turn: "Units of work in a turn, so that small jobs are done in steps too. 0 stands for the usual number.",
     quotas: "Percentage of requests that set up or remove a quota: see `quotas.rs`.",
     log_dir: "Whether the log has a `dataLogDir`, on another file system.",
@@ -102,6 +103,9 @@ options! {
     rolling_restart: "A rolling restart at the end, with the same voters (1) or with fewer (2): see `rolling_restart.rs`.",
     blow: "The last fault, during which the others must have a leader: see `final_fault::FINAL_FAULTS`. 8 stands for none.",
 }
+
+/// Options that need a healthy ensemble, and so remove all other faults.
+const SCENARIOS: [&str; 2] = ["waits", "jobs"];
 
 /// How long an epoch must last at least with servers that behave like Apache's.
 const APACHE_EPOCH_MIN_MS: u64 = 1_000;
@@ -444,10 +448,11 @@ impl Options {
             *self = Options::of(value);
             return Ok(());
         }
-        if name == "waits" && value > 0 && self.waits() == 0 {
+        if SCENARIOS.contains(&name) && value > 0 && self.get(name) == 0 {
+            let own = if name == "waits" { &waits::OPTIONS[..] } else { &jobs::options(self.seed) };
             let shape = ["alone", "observers", "masters", "broadcast", "detector", "logins"];
             let faults = SHRINKABLE.iter().filter(|(name, least)| *least == 0 && !shape.contains(name));
-            faults.chain(&waits::OPTIONS).try_for_each(|(name, value)| self.set(name, *value))?;
+            faults.chain(own).try_for_each(|(name, value)| self.set(name, *value))?;
         }
         let at = NAMES.iter().position(|known| *known == name);
         self.values[at.ok_or_else(|| format!("{name} is no option: {}", NAMES.join(", ")))?] = value;
@@ -490,10 +495,10 @@ impl fmt::Display for Options {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed={}", self.seed)?;
         let mut usual = Options::of(self.seed);
-        if self.waits() > 0 {
+        for name in SCENARIOS.into_iter().filter(|name| self.get(name) > 0) {
             // It changes other options, so it comes first.
-            usual.set("waits", self.waits()).expect("it is one of the names");
-            write!(f, " waits={}", self.waits())?;
+            usual.set(name, self.get(name)).expect("it is one of the names");
+            write!(f, " {name}={}", self.get(name))?;
         }
         for (at, name) in NAMES.iter().enumerate().filter(|(at, _)| self.values[*at] != usual.values[*at]) {
             write!(f, " {name}={}", self.values[at])?;

@@ -27,6 +27,7 @@ mod faults;
 mod final_fault;
 mod hiccups;
 mod host;
+mod jobs;
 mod leases;
 mod links;
 mod log_capture;
@@ -220,7 +221,7 @@ fn summary(runs: u64, counts: &Counts) -> String {
     format!(
         "{runs} runs, {:.1} simulated hours, {} crashes, {} stops, {} damages, {} of them found, {} logs converted, \
          {} leaders, {} clients kept, {} epochs more, {} snapshots sent, {} times the log, {} configurations, {} transactions, \
-         {} replies checked, {} logins, {} writes declined, {} mishaps, {} more skipped",
+         {} replies checked, {} logins, {} writes declined, {} mishaps, {} more skipped, {} faults have met a job",
         counts.simulated_ms as f64 / 3_600_000.0,
         counts.crashes,
         counts.stops,
@@ -238,15 +239,17 @@ fn summary(runs: u64, counts: &Counts) -> String {
         counts.logins,
         counts.declined,
         counts.mishaps,
-        counts.skipped_mishaps
+        counts.skipped_mishaps,
+        counts.met_jobs.as_flattened().iter().sum::<u64>()
     )
 }
 
 #[cfg(test)]
 mod tests {
-    use ringkeeper_core::cnxn::Wait;
+    use ringkeeper_core::cnxn::{JobKind, Wait};
 
     use super::*;
+    use crate::jobs::JobFault;
     use crate::options::SHRINKABLE;
 
     /// Runs that have failed before, one per line: the options from the failure, with a description after `#`.
@@ -338,6 +341,17 @@ mod tests {
             let is_rare = [Wait::Leader as usize, Wait::Tree as usize].contains(&wait);
             let seen = if is_rare { alone + in_ensemble } else { alone.min(in_ensemble) };
             assert!(seen > 0, "wait {wait} is not reached: {standalone:?}, {ensemble:?}");
+        }
+    }
+
+    #[test]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
+    fn each_kind_of_job_meets_each_fault() {
+        let met = ten_runs("jobs=10").met_jobs;
+        for kind in JobKind::ALL {
+            for fault in JobFault::ALL {
+                assert!(met[kind as usize][fault as usize] > 0, "{kind:?} never meets {fault:?}: {met:?}");
+            }
         }
     }
 

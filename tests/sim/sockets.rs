@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -93,6 +94,12 @@ impl Sockets {
     }
 }
 
+/// Connects to the client port of a server.
+pub async fn connect_to(server: usize) -> io::Result<TcpStream> {
+    let address = runtime::addresses_of(&format!("h{}", server + 1), CLIENT_PORT).expect("each host has one")[0];
+    TcpStream::connect_timeout(address, CONNECT_TIMEOUT).await
+}
+
 impl World {
     pub fn client_host(client: usize) -> Host {
         CLIENT_HOSTS + client
@@ -106,9 +113,7 @@ impl World {
         sockets.open.insert(conn, Rc::clone(&socket));
         let heard = Rc::clone(&sockets.heard);
         let serve = async move {
-            let address =
-                runtime::addresses_of(&format!("h{}", server + 1), CLIENT_PORT).expect("each host has one")[0];
-            let stream = TcpStream::connect_timeout(address, CONNECT_TIMEOUT).await;
+            let stream = connect_to(server).await;
             heard.borrow_mut().push_back(SocketEvent::Answered(attempt, stream.is_ok().then_some(conn)));
             if let Ok(mut stream) = stream {
                 poll_fn(|cx| socket.poll(conn, &mut stream, &heard, cx)).await;

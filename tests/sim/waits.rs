@@ -57,6 +57,8 @@ pub fn limit(settings: &mut Settings, options: &Options) {
         settings.throttle.requests_max = 20;
     } else if options.seed % 4 == 1 {
         settings.outstanding_max = 20;
+    } else if options.seed % 4 == 3 {
+        settings.deferred_bytes_max = 64 << 10;
     }
 }
 

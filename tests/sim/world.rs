@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringkeeper::runtime::simulated::{self, Simulation, Wiretap};
-use ringkeeper_core::cnxn::Wait;
+use ringkeeper_core::cnxn::{JobKind, Wait};
 use ringkeeper_core::zab::effect::Mode;
 use ringkeeper_core::zab::quorum::QuorumVerifier;
 use ringkeeper_testkit::Random;
@@ -19,6 +19,7 @@ use crate::client::Client;
 use crate::elections::Tap;
 use crate::faults::{CrashPoint, CrashTrigger, Fault};
 use crate::host::Server;
+use crate::jobs::JobFault;
 use crate::members;
 use crate::options::Options;
 use crate::sockets::{ConnId, Sockets};
@@ -142,6 +143,10 @@ pub struct Counts {
     pub snapshots_sent: u64,
     /// Times that a learner got transactions from the log on disk.
     pub logs_sent: u64,
+    /// Logs that were truncated to follow a leader.
+    pub truncations: u64,
+    /// How often each kind of job has met each fault, with the option `jobs`.
+    pub met_jobs: [[u64; JobFault::ALL.len()]; JobKind::ALL.len()],
     pub replies: u64,
     /// Clients that have logged in by SASL.
     pub logins: u64,
@@ -176,6 +181,10 @@ impl Counts {
         self.epochs += other.epochs;
         self.snapshots_sent += other.snapshots_sent;
         self.logs_sent += other.logs_sent;
+        self.truncations += other.truncations;
+        for (mine, theirs) in self.met_jobs.as_flattened_mut().iter_mut().zip(other.met_jobs.as_flattened()) {
+            *mine += theirs;
+        }
         self.replies += other.replies;
         self.logins += other.logins;
         self.declined += other.declined;
@@ -278,6 +287,7 @@ impl World {
             if served_since.is_some_and(|(since, committed)| self.now_us > since + 500_000 && all_show(committed)) {
                 self.ride_out_hiccups();
                 self.keep_clients_waiting();
+                self.strike_suspended_jobs();
                 self.strike_last_blow();
                 self.suffer_mishap();
                 self.restart_one_by_one();
@@ -342,11 +352,16 @@ impl World {
         40 * self.options.delay_us() + flush_us
     }
 
-    /// Stops the clients' requests. All servers must then have the same state.
-    fn settle(&mut self) {
+    /// From now on, the clients only keep their sessions alive.
+    pub fn silence_clients(&mut self) {
         for client in &mut self.clients {
             client.silent = true;
         }
+    }
+
+    /// Stops the clients' requests. All servers must then have the same state.
+    fn settle(&mut self) {
+        self.silence_clients();
         let travel_us = self.travel_us();
         // After the leader has lost power, a follower still serves for this time. It may be the only one left of its
         // epoch.
@@ -368,6 +383,7 @@ impl World {
                 self.checker.violated("Liveness", what);
             }
         }
+        self.check_deferred_work_ends();
         self.restart_all();
     }
 

@@ -14,8 +14,10 @@ use super::close_reason::CloseReason;
 use super::long_reply::{Content, LongReply};
 use super::restoring::Restoring;
 use super::state::{Cnxn, Grant, JobTicket};
+#[cfg(feature = "sim")]
+use super::suspension::Suspension;
 use super::wait::Wait;
-use crate::request::long_read::{BYTES_PER_STEP, ShardState};
+use crate::request::long_read::{ShardState, bytes_per_step};
 use crate::types::CnxnId;
 use crate::work::cost;
 
@@ -29,6 +31,8 @@ pub(super) struct JobQueue {
     next_ticket: JobTicket,
     /// The running job with the next ticket from this one on has the next step.
     next_step: JobTicket,
+    #[cfg(feature = "sim")]
+    pub(super) suspension: Suspension,
 }
 
 /// What the queue can do with an entry.
@@ -84,6 +88,10 @@ impl Cnxns {
     /// Whether [`Cnxns::run_jobs`] can do anything.
     #[inline]
     pub(super) fn has_runnable_jobs(&self) -> bool {
+        #[cfg(feature = "sim")]
+        if self.flow.jobs.suspension.has_begun() {
+            return false;
+        }
         let is_runnable = |(_, id)| self.job_state(id) != JobState::Waiting;
         !self.flow.jobs.is_empty() && (!self.flow.output_is_full || self.first_jobs().any(is_runnable))
     }
@@ -95,6 +103,10 @@ impl Cnxns {
         first.rotate_left(earlier);
         for (ticket, id) in first {
             if self.work.is_spent() {
+                break;
+            }
+            #[cfg(feature = "sim")]
+            if self.flow.jobs.suspension.prevents_step(self.slots.get(id)) {
                 break;
             }
             self.flow.jobs.next_step = ticket + 1;
@@ -153,7 +165,7 @@ impl Cnxns {
         let cnxn = &mut self.slots[id.slot];
         let Some(reply) = cnxn.long_replies.front_mut() else { return };
         if matches!(reply.content, Content::Read(_) | Content::Replay(_)) {
-            reply.is_parked = reply.at >= BYTES_PER_STEP;
+            reply.is_parked = reply.at >= bytes_per_step();
             if reply.is_parked {
                 return;
             }

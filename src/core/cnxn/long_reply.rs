@@ -20,10 +20,13 @@ use crate::request::reply;
 use crate::request::set_watches::LongRestore;
 use crate::tree::LongList;
 use crate::types::Instant;
-use crate::work::WorkBudget;
+use crate::work::{self, WorkBudget};
 
 /// Lists with more children than this are built in steps.
-pub(super) const LISTED_AT_ONCE_MAX: usize = 8192;
+#[inline(always)]
+pub(super) fn listed_at_once_max() -> usize {
+    2 * work::turn_units()
+}
 
 /// A reply under construction.
 pub(super) struct LongReply {

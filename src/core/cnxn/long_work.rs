@@ -6,7 +6,7 @@
 //! order of arrival, and small requests of other connections pass it. So a thousand clients that restore their watches
 //! delay only each other. Reads that may take several turns have [a queue of their own](super::jobs).
 
-use super::long_reply::LISTED_AT_ONCE_MAX;
+use super::long_reply::listed_at_once_max;
 use super::state::{Cnxn, Grant};
 use super::wait::Wait;
 use super::{Cnxns, namespaces};
@@ -112,7 +112,7 @@ impl Cnxns {
     fn estimate(&self, cnxn: &Cnxn, op: OpCode, body: &[u8]) -> LargeRead {
         let is_long = body.len() >= JOB_REQUEST_BYTES_PER_UNIT * work::turn_units();
         let reply_bytes = || read::reply_bytes(&self.tree, cnxn.dialect, op, body);
-        let has_many_children = || child_count(&self.tree, op, body) > LISTED_AT_ONCE_MAX;
+        let has_many_children = || child_count(&self.tree, op, body) > listed_at_once_max();
         let (reply_bytes, is_job) = match op {
             OpCode::GetEphemerals => return LargeRead { units: ephemerals_units(), is_job: false },
             OpCode::GetData => (reply_bytes(), false),
@@ -122,7 +122,7 @@ impl Cnxns {
             OpCode::GetChildrenPage => (0, has_many_children()),
             OpCode::MultiRead if !is_long => {
                 let bytes = reply_bytes();
-                (bytes, bytes >= read::LONG_REPLY_BYTES_MIN)
+                (bytes, bytes >= read::long_reply_bytes_min())
             }
             // To estimate their replies would cost as much as to make them.
             OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => (0, is_long),

@@ -55,6 +55,8 @@ mod settings;
 mod shared_limits;
 mod slots;
 mod state;
+#[cfg(feature = "sim")]
+mod suspension;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -91,6 +93,8 @@ use self::shared_limits::SharedLimits;
 use self::slots::Slots;
 pub use self::state::CnxnInfo;
 use self::state::{Cnxn, CnxnStats};
+#[cfg(feature = "sim")]
+pub use self::suspension::JobKind;
 pub use self::wait::Wait;
 use crate::proto::client::Id;
 use crate::proto::op::OpCode;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::close_reason::CloseReason;
-use super::long_reply::{Content, LISTED_AT_ONCE_MAX, ListReply, LongReply};
+use super::long_reply::{Content, ListReply, LongReply, listed_at_once_max};
 use super::read_samples::ReadSample;
 use super::state::{Cnxn, Pending};
 use super::{Cnxns, Counters, Recorder, large_replies, long_work, namespaces};
@@ -18,12 +18,12 @@ use crate::request::{read, reply};
 use crate::tree::Tree;
 use crate::tree::watch::Slot;
 use crate::types::{Instant, Zxid};
-use crate::work::{Job, WorkBudget};
+use crate::work::{self, Job, WorkBudget};
 
 /// Length and header of a reply, without a body.
 const ERROR_REPLY_BYTES: usize = 4 + 16;
-/// The work of a replay in the turn of its request. That completes one without events, once the index is there.
-const REPLAY_UNITS_AT_ONCE: usize = 512;
+/// A replay gets this fraction of a turn with its request. That completes one without events, once the index is there.
+const REPLAY_FRACTION_AT_ONCE: usize = 8;
 
 /// A read that is not decoded yet.
 #[derive(Clone, Copy)]
@@ -158,7 +158,8 @@ fn begin_reply(
     if let ReadOp::SetWatches(watches) = read {
         if watches.is_persistent() && watch_replay {
             let mut replay = reader.replay(now, xid, watches, cnxn.timeout_ms());
-            let is_complete = replay.step(reader.recent, &mut WorkBudget::of(REPLAY_UNITS_AT_ONCE), &mut cnxn.out)?;
+            let mut budget = WorkBudget::of(work::turn_units() / REPLAY_FRACTION_AT_ONCE);
+            let is_complete = replay.step(reader.recent, &mut budget, &mut cnxn.out)?;
             if !is_complete {
                 return Ok(Some(Content::Replay(Box::new(replay))));
             }
@@ -173,7 +174,7 @@ fn begin_reply(
             return Ok(Some(Content::Restore(Box::new(restore))));
         }
     }
-    if let Some(list) = reader.long_list(read, LISTED_AT_ONCE_MAX) {
+    if let Some(list) = reader.long_list(read, listed_at_once_max()) {
         let reply = ListReply::new(ReplyHeader { xid, zxid, err: 0 }, list, ids, reader.rules);
         return Ok(Some(Content::List(Some(Box::new(reply)))));
     }

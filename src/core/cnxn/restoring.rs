@@ -5,6 +5,7 @@
 //! watches. The server cannot know whether a further `setWatches` follows. So until the client sends another kind of
 //! request, these replies repeat the zxid of its handshake.
 
+use crate::planted::{self, Bug};
 use crate::proto::op::OpCode;
 use crate::request::reply;
 use crate::types::Zxid;
@@ -34,7 +35,13 @@ impl Restoring {
     /// `output` ends with the reply to a `setWatches`, which is the only read in this state.
     pub(super) fn finish_reply(&mut self, output: &mut [u8]) {
         self.requests = self.requests.saturating_add(1);
-        reply::replace_last_zxid(output, self.seen);
+        let mut repeats_zxid = true;
+        if planted::is(Bug::BatchReplyShowsNewest) {
+            repeats_zxid = false;
+        }
+        if repeats_zxid {
+            reply::replace_last_zxid(output, self.seen);
+        }
     }
 }
 

@@ -8,11 +8,12 @@ use bytes::Bytes;
 
 use super::close_reason::CloseReason;
 use super::counters::{Counters, Summary};
-use super::long_reply::LongReply;
+use super::long_reply::{Content, LongReply};
 use super::rate_limits::Charge;
 use super::restoring::Restoring;
 use super::wait::Wait;
 use crate::auth::digest_md5::Challenge;
+use crate::planted::{self, Bug};
 use crate::proto::client::Id;
 use crate::proto::keeper::Dialect;
 use crate::proto::op::OpCode;
@@ -444,7 +445,19 @@ impl Cnxn {
     /// missing reply is dropped too, because replies keep their order.
     pub(super) fn close(&mut self, reason: CloseReason) {
         self.close.get_or_insert(reason);
-        if let Some(first) = self.long_replies.front() {
+        let Some(first) = self.long_replies.front() else { return };
+        let mut ends_jobs = true;
+        if planted::is(Bug::JobOutlivesTree) && reason == CloseReason::NotServing {
+            ends_jobs = false;
+        }
+        // These two do harm only with a reply that shows more than the handshake.
+        if planted::is(Bug::JobOutlivesConnection) && reason != CloseReason::NotServing
+            || planted::is(Bug::ReplaySkipsLostHistory) && matches!(first.content, Content::Replay(_))
+        {
+            ends_jobs = false;
+            self.restoring = None;
+        }
+        if ends_jobs {
             self.out.truncate(first.at);
             self.out_largest = self.out_largest.min(self.out.len());
             self.long_replies.clear();

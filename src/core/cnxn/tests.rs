@@ -7,7 +7,7 @@ use bytes::BytesMut;
 
 use super::events::{EVENTS_AT_ONCE_MAX, EVENTS_DEFERRED_MAX};
 use super::flow::SHARE_REQUESTS;
-use super::long_reply::LISTED_AT_ONCE_MAX;
+use super::long_reply::listed_at_once_max;
 use super::output::{OUTPUT_KEPT_BYTES, OUTPUT_MAX_BYTES, OUTPUT_STUCK_MS, PENDING_KEPT};
 use super::queues::{PINNING_WRITES_MAX, QueuedTotals};
 use super::requests::FRAMES_PER_TURN_MAX;
@@ -667,13 +667,13 @@ fn an_idle_connection_keeps_only_small_buffers() {
 
 #[test]
 fn many_children_are_listed_in_steps_before_later_messages() {
-    const MANY: usize = LISTED_AT_ONCE_MAX + 3;
+    let many = listed_at_once_max() + 3;
     let mut world = World::new(Settings::default());
     let lister = world.client();
     let other = world.client();
-    for i in 0..MANY {
+    for i in 0..many {
         world.create(other, i as i32 + 1, &format!("/n{i}"));
-        if i % 500 == 0 || i + 1 == MANY {
+        if i % 500 == 0 || i + 1 == many {
             world.settle();
             world.taken(other);
         }
@@ -702,7 +702,7 @@ fn many_children_are_listed_in_steps_before_later_messages() {
         world.cnxns.run_deferred();
         steps += 1;
     }
-    assert!(steps > LISTED_AT_ONCE_MAX / work::turn_units(), "{steps}");
+    assert!(steps > listed_at_once_max() / work::turn_units(), "{steps}");
     world.look();
     let bytes = world.taken(lister);
     let length = i32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize;
@@ -711,8 +711,8 @@ fn many_children_are_listed_in_steps_before_later_messages() {
     let names: std::collections::BTreeSet<String> =
         (0..r.int().unwrap()).map(|_| r.required_string().unwrap().into_owned()).collect();
     // The version at the time of the read: with the initial znode, and without later ones.
-    assert_eq!(names.len(), MANY + 1);
-    assert!((0..MANY).all(|i| names.contains(&format!("n{i}"))));
+    assert_eq!(names.len(), many + 1);
+    assert!((0..many).all(|i| names.contains(&format!("n{i}"))));
     // A Stat is 68 bytes.
     assert_eq!(length - r.position(), 68);
     world.sockets.get_mut(&lister.slot).unwrap().output = bytes[4 + length..].to_vec();
@@ -724,9 +724,9 @@ fn with_a_long_list() -> (World, CnxnId) {
     let mut world = World::new(Settings::default());
     let lister = world.client();
     let other = world.client();
-    for i in 0..=LISTED_AT_ONCE_MAX {
+    for i in 0..=listed_at_once_max() {
         world.create(other, i as i32 + 1, &format!("/n{i}"));
-        if i % 500 == 0 || i == LISTED_AT_ONCE_MAX {
+        if i % 500 == 0 || i == listed_at_once_max() {
             world.settle();
             world.taken(other);
         }
@@ -1047,7 +1047,7 @@ fn closing_a_session_waits_for_a_long_list() {
     assert_eq!(world.cnxns.received(world.now, lister, &mut none), Progress::Closing);
     let mut output = Vec::new();
     assert_eq!(world.cnxns.take_output(lister, &mut output), Some(CloseReason::SessionClosed));
-    assert!(output.len() > 8 * LISTED_AT_ONCE_MAX, "the list is complete");
+    assert!(output.len() > 8 * listed_at_once_max(), "the list is complete");
 }
 
 #[test]

@@ -17,12 +17,12 @@ use crate::proto::keeper::Dialect;
 use crate::proto::op::{MultiHeader, OpCode, ReadOp, ReadParts};
 use crate::tree::Tree;
 use crate::tree::watch::{Slot, Watches};
-use crate::work::{WorkBudget, cost};
+use crate::work::{self, WorkBudget, cost};
 
-/// A step ends after the znode with which it has this many bytes.
-pub const BYTES_PER_STEP: usize = 256 << 10;
-/// The first pass keeps a reply up to this length, which then needs no second one.
-const KEPT_BYTES_MAX: usize = 1 << 20;
+/// A step ends after the znode with which it has this many bytes: 256 KiB.
+pub fn bytes_per_step() -> usize {
+    cost::BYTES_PER_UNIT * work::turn_units()
+}
 
 /// A reply in progress. The watches of its request are already set.
 pub struct LongRead {
@@ -129,7 +129,8 @@ impl LongRead {
                 dropped == 0
             }
             Ok(false) => {
-                if bytes > KEPT_BYTES_MAX {
+                // A shorter reply is kept, and needs no second pass.
+                if bytes > read::at_once_bytes_max() {
                     dropped = bytes;
                     kept.clear();
                 }
@@ -146,7 +147,7 @@ impl LongRead {
         budget: &mut WorkBudget,
         out: &mut Vec<u8>,
     ) -> Result<bool, ErrorCode> {
-        let end = out.len() + BYTES_PER_STEP;
+        let end = out.len() + bytes_per_step();
         while out.len() < end && !budget.is_spent() {
             let before = out.len();
             match std::mem::replace(&mut self.part, PartProgress::None) {

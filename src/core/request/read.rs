@@ -16,20 +16,14 @@ use crate::proto::op::{MultiHeader, OpCode, ReadOp, ReadParts};
 use crate::proto::{ErrorCode, frame};
 use crate::tree::watch::{Slot, Watches};
 use crate::tree::{LongList, Outcome, Tree, Znode};
-use crate::work::WorkBudget;
+use crate::work::{self, WorkBudget};
 
-/// Most znodes that a read of several looks at in one step. With more, it becomes a [long read](super::long_read).
-const AT_ONCE_ZNODES_MAX: usize = 8192;
-/// The same for the bytes of its reply.
-const AT_ONCE_BYTES_MAX: usize = 1 << 20;
 /// Most watches in a multiRead, which fails with more. They are set in one step.
 const MULTI_READ_WATCHES_MAX: usize = 100_000;
 /// Most children in all lists of a multiRead, which fails with more. A filtered list may be short and take long.
 pub(super) const MULTI_READ_CHILDREN_MAX: usize = 1 << 24;
 /// Average length of a name in a list, for reserving memory.
 const USUAL_NAME_BYTES: usize = 20;
-/// A multiRead whose reply is estimated to be shorter is no long read, unless it has very many parts.
-pub const LONG_REPLY_BYTES_MIN: usize = USUAL_NAME_BYTES * AT_ONCE_ZNODES_MAX;
 /// Usual length of a reply without its data: the header and a `Stat`.
 const HEAD_BYTES: usize = 88;
 
@@ -72,6 +66,21 @@ impl fmt::Display for ReadLimit {
     }
 }
 
+/// Most znodes that a read of several looks at in one step. With more, it becomes a [long read](super::long_read).
+fn at_once_znodes_max() -> usize {
+    2 * work::turn_units()
+}
+
+/// The same for the bytes of its reply: 1 MiB.
+pub(super) fn at_once_bytes_max() -> usize {
+    256 * work::turn_units()
+}
+
+/// A multiRead whose reply is estimated to be shorter is no long read, unless it has very many parts.
+pub fn long_reply_bytes_min() -> usize {
+    USUAL_NAME_BYTES * at_once_znodes_max()
+}
+
 /// An estimate of the length of a reply, for the current state.
 pub fn reply_bytes(tree: &Tree, dialect: Dialect, op: OpCode, body: &[u8]) -> usize {
     fn of(tree: &Tree, op: &ReadOp<'_>) -> usize {
@@ -82,7 +91,7 @@ pub fn reply_bytes(tree: &Tree, dialect: Dialect, op: OpCode, body: &[u8]) -> us
                 let details_bytes = if details.is_some() { Stat::LEN } else { 0 };
                 (USUAL_NAME_BYTES + details_bytes) * node.child_count()
             }),
-            ReadOp::MultiRead(parts) if parts.count > AT_ONCE_ZNODES_MAX => AT_ONCE_BYTES_MAX,
+            ReadOp::MultiRead(parts) if parts.count > at_once_znodes_max() => at_once_bytes_max(),
             ReadOp::MultiRead(parts) => parts.iter().map(|(_, op)| of(tree, &op)).sum(),
             _ => 0,
         }
@@ -138,7 +147,7 @@ impl Reader<'_> {
             if let ReadOp::GetChildren { path, .. } | ReadOp::ListChildren { path, .. } = &op {
                 znodes += self.tree.get(path).map_or(0, Znode::child_count);
             }
-            if znodes > AT_ONCE_ZNODES_MAX || out.len() - begin > AT_ONCE_BYTES_MAX || self.has_much_data(&op) {
+            if znodes > at_once_znodes_max() || out.len() - begin > at_once_bytes_max() || self.has_much_data(&op) {
                 if parts.watches > 0 {
                     for (_, op) in parts.iter() {
                         self.set_watch(&op);
@@ -170,8 +179,8 @@ impl Reader<'_> {
     fn has_much_data(&self, op: &ReadOp<'_>) -> bool {
         let ReadOp::ListChildren { path, details: Some(ListDetails { data: true, .. }), .. } = op else { return false };
         self.tree.get(path).is_some_and(|parent| {
-            parent.child_count() > AT_ONCE_ZNODES_MAX
-                || parent.unsorted_children().map(Znode::data_len).sum::<usize>() > AT_ONCE_BYTES_MAX
+            parent.child_count() > at_once_znodes_max()
+                || parent.unsorted_children().map(Znode::data_len).sum::<usize>() > at_once_bytes_max()
         })
     }
 

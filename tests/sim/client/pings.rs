@@ -25,7 +25,7 @@ impl World {
         let client = &mut self.clients[index];
         let oldest_us = client.pending.front().map_or(self.now_us, |pending| pending.asked_us);
         // The client does not record the requests that follow its handshake.
-        let is_new = client.rearming.is_some() || client.login.is_some() || client.watcher.is_some();
+        let is_new = client.is_rearming || client.login.is_some() || client.watcher.is_some();
         let waits_since_us = if is_new { 0 } else { oldest_us };
         client.pings.push_back(SentPing { sent_us: self.now_us, next_xid: client.next_xid, waits_since_us });
         self.client_sends(index, XID_PING, OpCode::Ping, |_| {});

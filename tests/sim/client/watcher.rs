@@ -25,13 +25,17 @@ pub(super) struct Watcher {
     is_set: bool,
     /// The zxid of the last reply since then. As in ZooKeeper's clients, events do not count.
     seen: Zxid,
+    /// The start of the server's history when this connection began.
+    history_after: Zxid,
 }
 
 impl World {
     /// Sets the watch on a new connection.
     pub(super) fn watcher_connected(&mut self, index: usize) {
-        let Some(watcher) = &mut self.clients[index].watcher else { return };
+        let client = &mut self.clients[index];
+        let Some(watcher) = &mut client.watcher else { return };
         (watcher.position, watcher.is_set) = (None, false);
+        watcher.history_after = self.servers[client.server].history_after;
         let seen = watcher.seen;
         if watcher.next.is_none() {
             return self.client_sends(index, XID_ADD_WATCH, OpCode::AddWatch, |out| {
@@ -92,7 +96,7 @@ impl World {
         let (client, events) = (&mut self.clients[index], &self.checker.model.events);
         let watcher = client.watcher.as_mut().expect("only watchers get here");
         let next = watcher.next.unwrap_or(from);
-        let is_known = |at: &usize| events[*at].0 > self.servers[client.server].history_after;
+        let is_known = |at: &usize| events[*at].0 > watcher.history_after;
         let due = watcher.position.or_else(|| (next..from).find(is_known)).filter(|due| *due != from);
         self.counts.replayed += u64::from(!watcher.is_set && to > next);
         (watcher.next, watcher.position) = (Some(next.max(to)), Some(to));

@@ -16,7 +16,7 @@ use ringkeeper_core::proto::op::{MultiHeader, OpCode};
 use ringkeeper_core::types::SessionId;
 use ringkeeper_testkit::Random;
 
-use crate::sockets::CLIENT_PORT;
+use crate::sockets;
 
 /// A client looks at its socket so often.
 const STEP: Duration = Duration::from_millis(20);
@@ -274,8 +274,7 @@ impl fmt::Display for Holder {
 
 impl Connection {
     async fn open(server: usize) -> io::Result<Connection> {
-        let address = runtime::addresses_of(&format!("h{}", server + 1), CLIENT_PORT)?[0];
-        let stream = TcpStream::connect_timeout(address, Duration::from_secs(1)).await?;
+        let stream = sockets::connect_to(server).await?;
         Ok(Connection {
             stream,
             unsent: Vec::new(),

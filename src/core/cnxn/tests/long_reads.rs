@@ -3,7 +3,7 @@
 use super::*;
 use crate::cnxn::output::STREAMED_MS_MAX;
 use crate::proto::keeper::Dialect;
-use crate::request::long_read::BYTES_PER_STEP;
+use crate::request::long_read::bytes_per_step;
 
 const DATA_BYTES: usize = 400_000;
 
@@ -98,7 +98,7 @@ fn clients_that_do_not_read_long_replies_take_little_memory_and_are_closed() {
         world.cnxns.run_deferred();
     }
     for id in readers {
-        assert!((1..BYTES_PER_STEP + 2 * DATA_BYTES).contains(&world.cnxns.slots.get(id).unwrap().unsent()));
+        assert!((1..bytes_per_step() + 2 * DATA_BYTES).contains(&world.cnxns.slots.get(id).unwrap().unsent()));
     }
     let [whole, slow, silent, _] = readers;
     assert!(world.frames(whole, 1)[0].len() > 100 * DATA_BYTES);

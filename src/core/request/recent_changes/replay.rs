@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use super::index::{self, BLOCK, SharedIndex, VOLUME};
 use super::{Excerpt, SharedRecent};
+use crate::planted::{self, Bug};
 use crate::proto::client::{EventType, Id, ReplyHeader, encode_event, perms};
 use crate::proto::frame;
 use crate::tree::watch::Watches;
@@ -204,7 +205,12 @@ impl Replay {
     fn oldest(&mut self, recent: &SharedRecent) -> Result<Option<u64>, HistoryLost> {
         let recent = recent.lock();
         if !recent.index.is(&self.index) {
-            return Err(HistoryLost);
+            let mut result = Err(HistoryLost);
+            if planted::is(Bug::ReplaySkipsLostHistory) {
+                self.left.start = self.left.end;
+                result = Ok(None);
+            }
+            return result;
         }
         if recent.first <= self.left.start {
             return Ok(Some(recent.first));
