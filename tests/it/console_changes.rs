@@ -371,11 +371,13 @@ fn an_export_of_the_console_can_be_imported() {
     };
     assert!(import("app.json", &file).contains("Created 4 znodes"));
     assert_eq!(client.call(&get("/again/b", false)).data().0.as_deref(), Some(&[0xff][..]));
+    let (status, _, whole) = export("/");
+    assert!(status == 200 && !String::from_utf8_lossy(&whole).contains("/zookeeper"));
     // Only those who may change the ACL see the digests of passwords, as with the shell.
     client.call(&set_acl("/app/a", &closed)).ok();
-    assert!(String::from_utf8_lossy(&export("/app").2).contains("digest:app:x:cdrwa"));
+    let (status, _, refusal) = export("/app");
+    assert_refused((status, serde_json::from_slice(&refusal).unwrap()), 403, "could not restore the ACL of /app/a");
     assert!(String::from_utf8_lossy(&export("/zookeeper/quota").2).contains("\"path\": \"/zookeeper/quota\""));
-    assert!(!String::from_utf8_lossy(&export("/").2).contains("/zookeeper"));
     assert_refused((export("/never").0, serde_json::from_slice(&export("/never").2).unwrap()), 404, "does not exist");
 }
 

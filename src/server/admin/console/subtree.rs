@@ -407,8 +407,16 @@ impl Console {
             count += 1;
             // Like any client, a viewer needs the permission ADMIN to see the digests of passwords.
             let may_see = self.config.skip_acl || acl::check(znode.acl(), perms::ADMIN, viewer.ids()).is_ok();
-            let shown = if may_see { znode.acl().clone() } else { masked(znode.acl()) };
-            text.push_str(&json_lines::line(below, znode, &shown));
+            let mut entries = znode.acl().entries().into_iter().flatten();
+            if !may_see && entries.any(|entry| entry.id.scheme == "digest") {
+                let why = format!(
+                    "An import could not restore the ACL of {}{below}: only an identity with the ADMIN permission \
+                     sees its digests. Log in, or use `export -A` of ringkeeper-cli.",
+                    if below.is_empty() { path } else { path.trim_end_matches('/') }
+                );
+                return Err(Refusal(403, why));
+            }
+            text.push_str(&json_lines::line(below, znode, znode.acl()));
             if text.len() > LONG_EXPORT_BYTES && permit.is_none() {
                 let busy = |_| Refusal(503, "Other large exports are being downloaded. Try again later.".to_owned());
                 permit = Some(Arc::clone(&self.long_exports).try_acquire_owned().map_err(busy)?);
@@ -430,16 +438,4 @@ impl Console {
         text.push_str(json_lines::END);
         Ok(znodes::file("application/json", path, ".json", Bytes::from_owner(Export { text, _permit: permit })))
     }
-}
-
-/// The list with `x` in place of the digests of passwords.
-fn masked(list: &AclList) -> AclList {
-    let Some(entries) = list.entries() else { return AclList::OPEN };
-    let mut entries = entries.to_vec();
-    for entry in entries.iter_mut().filter(|entry| entry.id.scheme == "digest") {
-        if let Some((user, _)) = entry.id.id.split_once(':') {
-            entry.id.id = format!("{user}:x");
-        }
-    }
-    AclList::new(entries)
 }
