@@ -8,6 +8,7 @@ use jiff::Zoned;
 use ringkeeper_common::time;
 use ringkeeper_storage::journal::{self, Event, Filter, Found, Gap, GapCause, Kind};
 use ringkeeper_tools::offline::times;
+use ringkeeper_tools::path::pattern_note;
 use ringkeeper_tools::terminal::one_line;
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -135,7 +136,8 @@ pub fn events(
 fn no_match_note(filter: &Filter, may_be_hidden: bool) -> String {
     let hint = if may_be_hidden { " If an ACL hides this path, add --login-file FILE." } else { "" };
     let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::zoned(ms))).unwrap_or_default();
-    format!("No event matches{}{}.{hint}", bound("from", filter.since), bound("until", filter.until))
+    let pattern = filter.path.as_deref().and_then(pattern_note).map(|note| format!(" {note}.")).unwrap_or_default();
+    format!("No event matches{}{}.{pattern}{hint}", bound("from", filter.since), bound("until", filter.until))
 }
 
 fn collect_from_members(members: &Members, filter: &Filter) -> Result<Collected, Failure> {
