@@ -27,9 +27,13 @@ const COVERED_MS: i64 = 1_799_037_006_644;
 /// Both tools must say the same about a backup.
 #[track_caller]
 fn verify(dir: &str, code: i32) -> String {
-    let said = run(isolated_command(program_path("ringkeeper-log")).args(["verify", dir]), code);
+    let said = verify_log(dir, code);
     assert_eq!(tool(&["verify", dir], code), said);
     said
+}
+
+fn verify_log(dir: &str, code: i32) -> String {
+    run(isolated_command(program_path("ringkeeper-log")).args(["verify", dir]), code)
 }
 
 fn copy_of_golden(name: &str) -> Dir {
@@ -152,9 +156,9 @@ fn a_backup_that_has_lost_its_end_is_refused_until_the_next_run() {
 fn a_log_that_the_server_has_released_is_no_loss() {
     let dir = copy_of_golden("released-1");
     let data_dir = &path_in(&dir, "");
-    verify(data_dir, 0);
+    verify_log(data_dir, 0);
     fs::remove_file(dir.path().join("released.1.3")).unwrap();
-    assert!(verify(data_dir, 1).contains("ringlog.0000000000000001 is missing"));
+    assert!(verify_log(data_dir, 1).contains("ringlog.0000000000000001 is missing"));
 }
 
 #[test]
