@@ -313,35 +313,38 @@ fn fips_mode_refuses_passwords_of_clients_and_of_servers() {
     assert!(code == Some(2) && printed.contains("fips-mode = true: it forbids DIGEST-MD5"), "{printed}");
 }
 
-/// A server with SASL refuses such a user's first attempt, and closes the connection.
+/// Runs a tool with this login in a file. Returns its exit code and output.
+fn with_login(server: &Server, mut tool: std::process::Command, login: &str, words: &[&str]) -> (Option<i32>, String) {
+    let output = tool.arg("--login-file").arg(server.dir.write("login", login)).args(words).output().unwrap();
+    (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
 #[test]
 fn a_login_file_works_for_a_digest_user() {
-    for (server, has_sasl) in
-        [(Server::run(""), false), (server(""), true), (server("allowSaslFailedClients=true\n"), true)]
-    {
-        let mut owner = server.client();
-        owner.call(&auth("digest", b"owner:secret")).ok();
-        let own = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("auth", "") }]);
-        owner.call(&create_as(1, "/vault", Some(b"value"), &own, PERSISTENT)).ok();
-        let run = |mut command: std::process::Command, login: &str, words: &[&str]| {
-            let output =
-                command.arg("--login-file").arg(server.dir.write("login", login)).args(words).output().unwrap();
-            (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-        };
-        let (code, said) = run(shell(&server.address()), "owner:secret", &["export", "/vault"]);
-        assert!(code == Some(0) && said.contains("value"), "{said}");
-        assert_eq!(said.contains("as a digest user"), has_sasl, "{said}");
-        assert_eq!(run(shell(&server.address()), "owner:wrong", &["get", "/vault"]).0, Some(1));
+    let server = Server::run("");
+    let mut owner = server.client();
+    owner.call(&auth("digest", b"owner:secret")).ok();
+    let own = AclList::new(vec![Acl { perms: perms::ALL, id: Id::new("auth", "") }]);
+    owner.call(&create_as(1, "/vault", Some(b"value"), &own, PERSISTENT)).ok();
+    let (code, said) = with_login(&server, shell(&server.address()), "owner:secret", &["export", "/vault"]);
+    assert!(code == Some(0) && said.contains("value"), "{said}");
+    assert_eq!(with_login(&server, shell(&server.address()), "owner:wrong", &["get", "/vault"]).0, Some(1));
 
-        let latency = isolated_command(program_path("ringkeeper-latency"));
-        let load = ["--servers", &server.address(), "--prefix", "/vault/load", "--connections", "2", "--count", "10"];
-        let (code, said) = run(latency, "owner:secret", &load);
-        assert_eq!(code, Some(0), "{said}");
+    let latency = isolated_command(program_path("ringkeeper-latency"));
+    let load = ["--servers", &server.address(), "--prefix", "/vault/load", "--connections", "2", "--count", "10"];
+    let (code, said) = with_login(&server, latency, "owner:secret", &load);
+    assert_eq!(code, Some(0), "{said}");
+}
 
-        if has_sasl {
-            let said = run(shell(&server.address()), "bob:bobsecret", &["whoami"]).1;
-            assert!(said.contains("sasl: bob") && !said.contains("digest"), "the password is not sent: {said}");
-        }
+#[test]
+fn a_wrong_sasl_password_does_not_become_a_digest_login() {
+    for server in [server(""), server("allowSaslFailedClients=true\n")] {
+        server.client().call(&create("/app", None)).ok();
+        let run = |login: &str, words: &[&str]| with_login(&server, shell(&server.address()), login, words);
+        let (code, said) = run("bob:wrong", &["setAcl", "/app", "auth::cdrwa"]);
+        assert_eq!(code, Some(1), "{said}");
+        let (code, said) = run("bob:bobsecret", &["getAcl", "/app"]);
+        assert!(code == Some(0) && said.contains("anyone"), "{said}");
     }
 }
 

@@ -105,9 +105,7 @@ impl SessionHandshake {
                 self.opened = Some((response, Some(exchange)));
                 Ok(Next::Send(token_request(&token)))
             }
-            Step::Digest { is_closing: false } => self.log_in(response),
-            // The caller dials again.
-            Step::Digest { is_closing: true } => Err(io::Error::other("the server refused the login by SASL")),
+            Step::Digest => self.log_in(response),
         }
     }
 

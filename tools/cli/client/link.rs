@@ -158,8 +158,6 @@ enum Lost {
     Session(String),
     /// Another server accepts writes.
     Better(String),
-    /// The server has refused SASL, and the login continues on a new connection. Requests keep waiting.
-    Login,
 }
 
 impl From<io::Error> for Lost {
@@ -559,10 +557,6 @@ impl Link {
                 (Level::Warn, format!("{why} ({})", self.causes_of_refusal()), false)
             }
             Lost::Closed(why) => (Level::Warn, why, false),
-            Lost::Login => {
-                self.phase = if self.is_closing { Phase::Over } else { Phase::Pausing { until: Instant::now() } };
-                return;
-            }
             Lost::Better(why) => (Level::Info, why, false),
             Lost::Session(why) => (Level::Warn, why, true),
         };

@@ -1,7 +1,7 @@
 //! Client side of SASL authentication, which precedes all requests on a new connection.
 //!
-//! A file with `USER:PASSWORD` may also name a user of the scheme `digest`. That scheme sends the password itself, so
-//! it is used only if the server has no SASL, or refuses the user there.
+//! If the server has no SASL, a file with `USER:PASSWORD` names a user of the scheme `digest`. A refusal by SASL is
+//! final, because `digest` accepts every password: a mistyped one would become an identity, and could own znodes.
 //!
 //! Source: `ZooKeeperSaslClient`, `SaslServerPrincipal`.
 
@@ -16,7 +16,6 @@ use ringkeeper_core::auth::digest_md5::{self, NONCE_BYTES, Response, Service};
 use ringkeeper_core::auth::gssapi::Initiator;
 use ringkeeper_core::auth::kerberos::Tickets;
 use ringkeeper_core::jute::Reader;
-use ringkeeper_core::proto::ErrorCode;
 use ringkeeper_security::gssapi::{Context, Library, Target};
 
 use crate::text;
@@ -27,7 +26,7 @@ pub struct Login {
     /// The section of the JAAS file, for messages. `None` for a file with the password.
     pub section: Option<String>,
     pub with: Credentials,
-    /// Whether SASL has failed for a file with the password. Clones share it, so that later connections skip SASL.
+    /// Whether a file with the password has met a server without SASL. Clones share it, for later connections.
     is_digest: Arc<AtomicBool>,
 }
 
@@ -113,8 +112,8 @@ pub enum Step {
     Send(Vec<u8>),
     /// The login has succeeded.
     Done,
-    /// SASL has failed. Log in with [`Login::digest`] instead, on a new connection if the server closes this one.
-    Digest { is_closing: bool },
+    /// The server has no SASL. Log in with [`Login::digest`] instead.
+    Digest,
 }
 
 impl Exchange {
@@ -134,19 +133,13 @@ impl Exchange {
     /// Handles an answer with its error code and body. Errors say why the login has failed.
     pub fn on_reply(&mut self, login: &Login, err: i32, body: &[u8]) -> Result<Step, String> {
         let token = Reader::new(body).buffer().ok().flatten();
-        // A server that requires SASL refuses with another code.
-        let is_closing = err == ErrorCode::AuthFailed.code();
-        if login.section.is_none() && (is_closing || err == 0 && token.is_none()) {
-            let has_sasl = is_closing || matches!(self, Exchange::Answered(_));
-            let was_digest = login.is_digest.swap(true, Ordering::Relaxed);
-            if has_sasl && !was_digest {
-                // The password may be wrong, which a digest login does not show.
-                eprintln!("The server refuses this login by SASL. Logging in as a digest user");
-            }
-            return Ok(Step::Digest { is_closing });
-        }
         if err != 0 {
             return Err("the server refused the login".to_owned());
+        }
+        let lacks_sasl = token.is_none() && matches!(self, Exchange::Begun { .. });
+        if lacks_sasl && login.section.is_none() {
+            login.is_digest.store(true, Ordering::Relaxed);
+            return Ok(Step::Digest);
         }
         match (self, token) {
             (Exchange::Tickets(initiator), None) if initiator.is_complete() => Ok(Step::Done),

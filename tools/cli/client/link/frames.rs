@@ -127,7 +127,10 @@ impl Link {
             }
             XID_AUTH => Ok(()),
             XID_NOTIFICATION => self.on_notification(header.zxid, r),
-            xid if self.login.as_ref().is_some_and(|(awaited, _)| *awaited == xid) => self.on_token(header, r.rest()),
+            xid if self.login.as_ref().is_some_and(|(awaited, _)| *awaited == xid) => {
+                self.on_token(header, r.rest());
+                Ok(())
+            }
             _ => {
                 let body = payload.slice(r.position()..);
                 self.on_reply(header, body)

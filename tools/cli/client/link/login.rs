@@ -5,7 +5,7 @@ use ringkeeper_core::proto::client::ReplyHeader;
 use ringkeeper_core::proto::op::OpCode;
 use ringkeeper_tools::secured::login::{Exchange, Login, Step};
 
-use super::{Link, Lost, Phase};
+use super::{Link, Phase};
 use crate::client::event::{EventKind, KeeperState, Level, State, WatchedEvent};
 
 impl Link {
@@ -29,9 +29,9 @@ impl Link {
     }
 
     /// Handles the reply to the last token.
-    pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) -> Result<(), Lost> {
-        let Some((_, mut exchange)) = self.login.take() else { return Ok(()) };
-        let Some(login) = self.options.access.login.clone() else { return Ok(()) };
+    pub(super) fn on_token(&mut self, header: ReplyHeader, body: &[u8]) {
+        let Some((_, mut exchange)) = self.login.take() else { return };
+        let Some(login) = self.options.access.login.clone() else { return };
         match exchange.on_reply(&login, header.err, body) {
             Ok(Step::Send(token)) => self.put_token(&token, exchange),
             Ok(Step::Done) => {
@@ -39,11 +39,9 @@ impl Link {
                 self.sink.event(&WatchedEvent { state, kind: EventKind::None, path: None, zxid: -1 });
                 self.begin_requests();
             }
-            Ok(Step::Digest { is_closing: false }) => self.begin_login(&login),
-            Ok(Step::Digest { is_closing: true }) => return Err(Lost::Login),
+            Ok(Step::Digest) => self.begin_login(&login),
             Err(why) => self.fail_to_log_in(&why),
         }
-        Ok(())
     }
 
     fn fail_to_log_in(&mut self, why: &str) {
