@@ -90,7 +90,7 @@ impl fmt::Display for Demand {
             Demand::Certificate => f.write_str("This server answers only clients with a certificate (ssl.clientAuth)"),
             Demand::Port => f.write_str("This server has no client port that your machine can reach"),
         }?;
-        f.write_str(". The login of the super user is accepted instead")
+        f.write_str(". The login of the super user in superDigest is accepted instead")
     }
 }
 
@@ -245,7 +245,7 @@ impl TreeRight {
             TreeRight::Read => "READ on every znode, and ADMIN on those with a digest entry",
             TreeRight::Change => "WRITE, CREATE, DELETE and ADMIN on every znode",
         };
-        format!("Not authorized: log in as the super user, or as a user who has {needed}")
+        format!("Not authorized: log in as the super user in superDigest, or as a user who has {needed}")
     }
 }
 

@@ -301,7 +301,7 @@ fn snapshots_and_restores_need_the_right_in_every_acl() {
     // `app` could not read the digests of the other users as a client.
     for login in ["digest guest:g", "digest app:a"] {
         let (status, reply) = command(&admin, "snapshot", Some(login));
-        assert!(status == 403 && reply.contains("log in as the super user, or as a user who has READ"), "{reply}");
+        assert!(status == 403 && reply.contains("super user in superDigest, or as a user who has READ"), "{reply}");
     }
     let (status, backup) = request(&admin, "GET /commands/snapshot", Some("digest backup:b"), b"");
     assert_eq!(status, 200);

@@ -155,7 +155,8 @@ pub fn watches(
     let hidden: usize = all.responses.iter().flat_map(|it| hidden_counts(&it.body)).map(|(_, count)| count).sum();
     if hidden > 0 {
         out.put("hidden", hidden);
-        out.note(format_args!("ACLs hide {hidden} of the servers' watches. To see them, log in with --login-file."));
+        let advice = "To see them, use --login-file with a digest user who may list them, or the one in superDigest.";
+        out.note(format_args!("ACLs hide {hidden} of the servers' watches. {advice}"));
     }
     finish(out, [all.all_missing(), connections.all_missing()].concat())
 }
