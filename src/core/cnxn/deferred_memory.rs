@@ -11,6 +11,9 @@
 //! A producer waits only while its own shard has more than a *reserve* of its kind of work. That work ends without the
 //! help of any client, and wakes the producer. So no kind of work can block another one, nor one shard another one.
 //!
+//! Requests of medium length pass the waiting ones, within an allowance that is renewed when those advance. So a few
+//! hundred writes of 1 MB do not block a client that restores its watches, and are not starved either.
+//!
 //! Short requests, pings, leases and commits never wait for this budget. Memory that only a client can release, by
 //! reading its replies or by staying within its rate limit, has [other limits](super::shared_limits).
 
@@ -28,6 +31,10 @@ use crate::types::Instant;
 
 /// A longer request is read only if there is memory for it. The same holds for a further request of a connection.
 pub(super) const SHORT_REQUEST_BYTES: usize = 8 << 10;
+/// A request up to this length may pass those that wait for memory. Clients restore watches in requests of 128 KiB.
+pub(super) const MEDIUM_REQUEST_BYTES: usize = 256 << 10;
+/// The allowance for passing, in reserves.
+const PASSING_RESERVES: usize = 2;
 /// The reserves of all shards for one kind of work are this fraction of the limit.
 const RESERVE_FRACTION: usize = 8;
 /// Other long requests wait for the rest of an admitted one only so long.
@@ -68,6 +75,12 @@ impl Cnxn {
     /// Whether the rest of its long request is overdue.
     fn is_slow_sender(&self, now: Instant) -> bool {
         self.grant == Grant::Memory && now.since_ms(self.charged.admitted_at) >= RECEIVE_MS_MAX
+    }
+
+    /// The memory of a slow sender's request. If nothing more arrives, the rest of it needs none.
+    fn slow_request_bytes(&self, now: Instant) -> usize {
+        let is_silent = now.since_ms(self.charged.received_at) >= RECEIVE_MS_MAX;
+        if is_silent { self.charged.received.min(self.charged.input) } else { self.charged.input }
     }
 
     /// Freezes writes for the ordering shard. They can outlive their connection, so long ones are tracked.
@@ -212,6 +225,11 @@ impl Cnxns {
             (None | Some(Commit), Some(length)) if cnxn.session().is_some() => {
                 if cnxn.grant == Grant::None {
                     cnxn.admit_long_request(self.now);
+                    self.flow.passing_bytes = self.flow.passing_bytes.saturating_sub(length);
+                }
+                if cnxn.charged.received != bytes.len() {
+                    cnxn.charged.received = bytes.len();
+                    cnxn.charged.received_at = self.now;
                 }
                 (length, cnxn.is_slow_sender(self.now))
             }
@@ -245,6 +263,9 @@ impl Cnxns {
         // So clients with many requests at once leave room for those with one.
         self.flow.holds_pipelines = memory.total > memory.share.limit() / 2 && queued > memory.reserve;
         self.flow.holds_long_requests = memory.holds(counted.requests) || !self.flow.for_memory.is_empty();
+        if !self.flow.holds_long_requests {
+            self.flow.passing_bytes = PASSING_RESERVES * memory.reserve;
+        }
     }
 
     /// Stops waiting for slow senders, releases the freed writes of closed connections, and learns what the other
@@ -252,7 +273,7 @@ impl Cnxns {
     pub(super) fn tick_deferred(&mut self) {
         let memory = &mut self.limits.deferred;
         for cnxn in self.slots.iter_mut().filter(|cnxn| cnxn.is_slow_sender(self.now)) {
-            memory.set_input(cnxn, cnxn.charged.input, true);
+            memory.set_input(cnxn, cnxn.slow_request_bytes(self.now), true);
         }
         memory.orphans.retain(|(writes, _)| writes.strong_count() > 0);
         memory.orphan_bytes = memory.orphans.iter().map(|(_, bytes)| bytes).sum();
@@ -272,6 +293,7 @@ impl Cnxns {
         if !self.may_admit_long_requests() {
             return;
         }
+        self.flow.passing_bytes = PASSING_RESERVES * self.limits.deferred.reserve;
         let mut admitted = 0;
         while admitted <= self.limits.deferred.reserve / 2 {
             let Some(slot) = self.flow.for_memory.wake(&mut self.slots).next() else { return };

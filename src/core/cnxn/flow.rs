@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use super::deferred_memory::SHORT_REQUEST_BYTES;
+use super::deferred_memory::{MEDIUM_REQUEST_BYTES, SHORT_REQUEST_BYTES};
 use super::jobs::JobQueue;
 use super::output::OUTPUT_PAUSE_BYTES;
 use super::queues::QueuedTotals;
@@ -42,6 +42,8 @@ pub(super) struct FlowControl {
     pub(super) holds_pipelines: bool,
     /// Whether long requests wait for memory.
     pub(super) holds_long_requests: bool,
+    /// So many bytes of medium requests may still pass them.
+    pub(super) passing_bytes: usize,
     /// The input that connections had read ahead behind rate limits at the last tick, and what they have read since.
     pub(super) ahead_bytes: usize,
     /// The connections that wait for a rate limit. A closed one counts until the next tick.
@@ -74,7 +76,9 @@ impl Cnxns {
         let lacks_room = || is_at(&limits.outstanding) && next_op() != Some(Some(OpCode::Ping));
         let has_too_many = || flow.has_too_many(cnxn) || flow.holds_pipelines && self.adds_much_memory(cnxn, bytes);
         let large_read_wait = || self.large_read(cnxn, bytes)?.wait_after(cnxn.grant);
-        let lacks_memory = || cnxn.grant == Grant::None && self.incomplete_long_request(cnxn, bytes).is_some();
+        let cannot_pass = |length: usize| length > MEDIUM_REQUEST_BYTES.min(flow.passing_bytes);
+        let lacks_memory =
+            || cnxn.grant == Grant::None && self.incomplete_long_request(cnxn, bytes).is_some_and(cannot_pass);
         Some(match cnxn.phase {
             Phase::New if admission.is_held() && frame::is_whole(bytes) && self.accepts_clients() => Wait::Leader,
             // Handshakes and four-letter words show the last zxid.

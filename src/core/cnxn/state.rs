@@ -128,6 +128,9 @@ pub(super) struct ChargedBytes {
     pub(super) is_stalled: bool,
     /// When the request with [`Grant::Memory`] got it.
     pub(super) admitted_at: Instant,
+    /// How much of that request has arrived, and when the last of it did.
+    pub(super) received: usize,
+    pub(super) received_at: Instant,
     pub(super) jobs: usize,
     /// Alive while any long writes of the connection are in memory.
     pub(super) writes: Weak<()>,

@@ -260,6 +260,34 @@ fn long_requests_count_from_their_beginning_but_slow_senders_delay_others_only_b
     assert!(is_read(&mut world, senders[3]));
 }
 
+/// Sends the length of a request. Returns whether the server reads the rest.
+fn announce(world: &mut World, id: CnxnId, length: usize) -> bool {
+    let mut start = BytesMut::from(&(length as i32).to_be_bytes()[..]);
+    matches!(world.cnxns.received(world.now, id, &mut start), Progress::Need(_))
+}
+
+#[test]
+fn a_sender_that_has_stopped_is_charged_only_for_what_it_has_sent() {
+    let mut world = with_little_memory();
+    let sender = world.client();
+    assert!(announce(&mut world, sender, LIMIT_BYTES / 2));
+    world.pass(900);
+    assert!(world.cnxns.deferred_bytes().sum() >= LIMIT_BYTES / 2);
+    world.pass(100);
+    assert_eq!(world.cnxns.deferred_bytes().sum(), 4);
+}
+
+#[test]
+fn medium_requests_pass_the_waiting_ones_within_an_allowance() {
+    let mut world = with_little_memory();
+    let long = clients(&mut world, 4);
+    let medium = clients(&mut world, 3);
+    let are_read: Vec<_> = long.iter().map(|id| announce(&mut world, *id, LIMIT_BYTES / 3)).collect();
+    assert_eq!(are_read, [true, true, true, false]);
+    let are_read: Vec<_> = medium.iter().map(|id| announce(&mut world, *id, LIMIT_BYTES / 10)).collect();
+    assert_eq!(are_read, [true, true, false]);
+}
+
 #[test]
 fn the_writes_of_a_closed_connection_count_until_they_are_freed() {
     let mut world = with_little_memory();
