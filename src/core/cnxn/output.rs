@@ -172,6 +172,10 @@ impl Cnxns {
         let now = self.now;
         for cnxn in self.slots.iter_mut() {
             cnxn.trim_buffers();
+            if cnxn.unsent() == 0 && !cnxn.is_blocked() {
+                // The time without output does not count against the client's reading of the next reply.
+                cnxn.output_read_at = now;
+            }
             cnxn.recount_output(&mut self.limits.unsent_bytes);
             let pins_tree = |it: &&LongReply| it.is_parked && matches!(it.content, Content::Read(_));
             let is_overdue = |it: &LongReply| {

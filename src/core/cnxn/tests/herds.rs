@@ -289,6 +289,19 @@ fn medium_requests_pass_the_waiting_ones_within_an_allowance() {
 }
 
 #[test]
+fn a_close_that_has_waited_long_gets_its_reply() {
+    let mut world = with_little_memory();
+    let id = world.client();
+    world.request(id, 1, OpCode::CloseSession, |_| {});
+    world.look_once();
+    world.pass(crate::cnxn::output::OUTPUT_STUCK_MS);
+    world.commit();
+    world.pass(100);
+    assert_eq!(world.cnxns.aborted(id), None);
+    assert_eq!(headers(&mut world, id, 1)[0].xid, 1);
+}
+
+#[test]
 fn the_writes_of_a_closed_connection_count_until_they_are_freed() {
     let mut world = with_little_memory();
     let writer = world.client();
