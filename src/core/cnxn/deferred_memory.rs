@@ -225,7 +225,9 @@ impl Cnxns {
             (None | Some(Commit), Some(length)) if cnxn.session().is_some() => {
                 if cnxn.grant == Grant::None {
                     cnxn.admit_long_request(self.now);
-                    self.flow.passing_bytes = self.flow.passing_bytes.saturating_sub(length);
+                    if self.flow.holds_long_requests {
+                        self.flow.passing_bytes = self.flow.passing_bytes.saturating_sub(length);
+                    }
                 }
                 if cnxn.charged.received != bytes.len() {
                     cnxn.charged.received = bytes.len();
@@ -262,10 +264,10 @@ impl Cnxns {
         memory.recount_at = queued + RECOUNT_BYTES;
         // So clients with many requests at once leave room for those with one.
         self.flow.holds_pipelines = memory.total > memory.share.limit() / 2 && queued > memory.reserve;
-        self.flow.holds_long_requests = memory.holds(counted.requests) || !self.flow.for_memory.is_empty();
         if !self.flow.holds_long_requests {
             self.flow.passing_bytes = PASSING_RESERVES * memory.reserve;
         }
+        self.flow.holds_long_requests = memory.holds(counted.requests) || !self.flow.for_memory.is_empty();
     }
 
     /// Stops waiting for slow senders, releases the freed writes of closed connections, and learns what the other
