@@ -27,6 +27,8 @@ const DATA_BYTES_PER_UNIT: usize = 256;
 
 /// A `setWatches` or a multiRead is a job from so many bytes for each unit of a turn on.
 const JOB_REQUEST_BYTES_PER_UNIT: usize = 4;
+/// A longer multiRead is a job without a look at its parts, because no turn is charged for that look.
+const ESTIMATED_REQUEST_BYTES_MAX: usize = 1 << 10;
 
 /// The kinds of long work. They take turns to be first, so none starves.
 const KINDS: [fn(&mut Cnxns); 5] =
@@ -120,12 +122,13 @@ impl Cnxns {
                 (reply_bytes(), has_many_children())
             }
             OpCode::GetChildrenPage => (0, has_many_children()),
-            OpCode::MultiRead if !is_long => {
+            OpCode::MultiRead if body.len() <= ESTIMATED_REQUEST_BYTES_MAX && !is_long => {
                 let bytes = reply_bytes();
                 (bytes, bytes >= read::long_reply_bytes_min())
             }
             // To estimate their replies would cost as much as to make them.
-            OpCode::SetWatches | OpCode::SetWatches2 | OpCode::MultiRead => (0, is_long),
+            OpCode::MultiRead => (0, true),
+            OpCode::SetWatches | OpCode::SetWatches2 => (0, is_long),
             _ => return LargeRead { units: 0, is_job: false },
         };
         LargeRead { units: read_units(&self.tree, op, body, reply_bytes), is_job }
