@@ -2,7 +2,8 @@
 //!
 //! Each script stays below its own root, so that many can run at once, and makes no request whose answer depends on
 //! others: it reads no `Stat` of `/` or of `/zookeeper/quota`, and watches never cover the whole tree. Known
-//! differences from docs/compat.md are left out: the opcodes 20 and -10, and a wrong password for a connected session.
+//! differences from docs/compat.md are left out: the opcodes 20 and -10, a wrong password for a connected session, and
+//! changes of a quota without the ADMIN permission on its subtree.
 
 mod malformed;
 
@@ -57,6 +58,8 @@ pub fn script(seed: u64, without: &[String]) -> Generated {
 }
 
 const CNXNS: usize = 4;
+/// A further connection, which only changes quotas, as the super user.
+const QUOTA_ADMIN: usize = CNXNS;
 const PATHS: [&str; 16] = [
     "~",
     "~/a",
@@ -436,23 +439,25 @@ impl Generator<'_> {
             "",
         ]);
         let limits = crate::script::quote(limits.as_bytes());
-        let request = match self.random.below(5) {
+        let quota = format!("/zookeeper/quota{place}");
+        let changes = match self.random.below(5) {
             0 | 1 => {
                 self.push(cnxn, "create path=/zookeeper/quota~");
                 if place == "~/a" {
                     self.push(cnxn, "create path=/zookeeper/quota~/a");
                 }
-                let stats = "count%3d0,bytes%3d0";
-                self.push(cnxn, &format!("create path=/zookeeper/quota{place}/zookeeper_limits data={limits}"));
-                format!("create path=/zookeeper/quota{place}/zookeeper_stats data={stats}")
+                [
+                    format!("create path={quota}/zookeeper_limits data={limits}"),
+                    format!("create path={quota}/zookeeper_stats data=count%3d0,bytes%3d0"),
+                ]
             }
-            2 | 3 => format!("get path=/zookeeper/quota{place}/zookeeper_stats watch=1"),
-            _ => {
-                self.push(cnxn, &format!("delete path=/zookeeper/quota{place}/zookeeper_limits"));
-                format!("delete path=/zookeeper/quota{place}/zookeeper_stats")
-            }
+            2 | 3 => return self.push(cnxn, &format!("get path={quota}/zookeeper_stats watch=1")),
+            _ => [format!("delete path={quota}/zookeeper_limits"), format!("delete path={quota}/zookeeper_stats")],
         };
-        self.push(cnxn, &request);
+        self.push(QUOTA_ADMIN, "auth scheme=digest auth=super:admin");
+        for change in changes {
+            self.push(QUOTA_ADMIN, &change);
+        }
     }
 
     /// Ends connections, and continues sessions elsewhere.

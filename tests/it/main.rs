@@ -51,6 +51,7 @@ mod private_files;
 mod programs;
 mod quorum_auth;
 mod quorums;
+mod quota_access;
 mod read_pacing;
 mod reconfig;
 mod recover;

@@ -14,6 +14,7 @@ pub mod pages;
 pub mod pipeline;
 pub mod precompute;
 pub mod prepare;
+mod quota_access;
 pub mod quota_log;
 pub mod read;
 pub mod recent_changes;

@@ -6,6 +6,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
+use super::quota_access;
 use crate::auth::{distinguished_name, principal};
 use crate::proto::ErrorCode;
 use crate::proto::client::{Acl, AclList, Id, Stat, perms};
@@ -92,6 +93,14 @@ impl Rules {
     #[inline]
     pub fn check_acl(&self, node: Znode<'_>, perm: i32, ids: &[Id]) -> Result<(), ErrorCode> {
         if self.skip_acl || node.acl().is_open() { Ok(()) } else { acl::check(node.acl(), perm, ids) }
+    }
+
+    /// If `changed` has the limits or the counts of a quota, checks the ACL of the quota's subtree.
+    #[inline]
+    fn check_quota_access(&self, head: &DataTree, changed: &str, ids: &[Id]) -> Result<(), ErrorCode> {
+        let Some(subtree) = quota::subtree_of(changed) else { return Ok(()) };
+        let (node, perm) = quota_access::required(head, subtree);
+        self.check_acl(node, perm, ids)
     }
 
     /// Adds the length of a transaction, or of a part of one, to `taken`. Errors if that exceeds the limit.
@@ -253,6 +262,7 @@ impl Validator<'_> {
         let mode = CreateMode::from_wire(flags).ok_or(ErrorCode::BadArguments)?;
         check_ttl(head.extended_types(), mode, ttl_ms)?;
         let (path, acl, parent) = prepare_create(head, path, (*self.found, checked), acl, mode, ids, rules)?;
+        rules.check_quota_access(head, &path, ids)?;
         let hash = self.found.hash(head.tree(), &path);
         let vacancy = check_child(head, parent, (&path, hash), data.as_deref(), rules, Caller::General(self.exceeded))?;
         if lacks_ttl(op, flags) || quota::is_unreadable_limit(&path, data.as_deref()) {
@@ -284,6 +294,7 @@ impl Validator<'_> {
         let (parent, node) = parent_and_node(head, &path, hash)?;
         rules.check_acl(parent, perms::DELETE, ids)?;
         let node = node.ok_or(ErrorCode::NoNode)?;
+        rules.check_quota_access(head, &path, ids)?;
         check_version(version, node.version())?;
         if node.child_count() > 0 {
             return Err(ErrorCode::NotEmpty);
@@ -297,6 +308,7 @@ impl Validator<'_> {
         let Validator { head, ids, rules, .. } = self;
         let hash = self.found.hash(head.tree(), &path);
         let node = valid_node(head, &path, hash)?;
+        rules.check_quota_access(head, &path, ids)?;
         check_set_data(head, node, &path, data.as_deref(), ids, rules, Caller::General(self.exceeded))?;
         let version = check_version(version, node.version())?;
         *self.found = LookupHint::Znode(node.id(), hash);
@@ -316,6 +328,7 @@ impl Validator<'_> {
         let acl = fix_up_acl(acl.as_ref(), ids, rules)?;
         let node = head.get(&path).ok_or(ErrorCode::NoNode)?;
         rules.check_acl(node, perms::ADMIN, ids)?;
+        rules.check_quota_access(head, &path, ids)?;
         if let Some(expected) = expected {
             rules.check_acl(node, perms::READ, ids)?;
             if !is_as_expected(expected, &node.stat()) {
@@ -446,6 +459,7 @@ fn prepare_delete_tree(
         if is_limit_without_path(&path) {
             return Err(ErrorCode::BadArguments);
         }
+        rules.check_quota_access(head, &path, ids)?;
         for child in node.children() {
             open.push((format!("{path}/{}", String::from_utf8_lossy(child.name())), child));
         }

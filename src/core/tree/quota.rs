@@ -215,6 +215,15 @@ fn quota_node(path: &str) -> Option<(&str, &str)> {
     (quota_path != "/" && quota_path.starts_with('/')).then_some((quota_path, name))
 }
 
+/// The path that a quota applies to, if `path` is that of its limits or of its counts.
+#[inline]
+pub fn subtree_of(path: &str) -> Option<&str> {
+    match quota_node(path)? {
+        (quota_path, LIMITS | STATS) => Some(quota_path),
+        _ => None,
+    }
+}
+
 /// Whether this data is for the counts of a quota, but is not readable for Apache's servers. Once `path` has it, they
 /// end at the next write below the quota, and at each start.
 #[inline]

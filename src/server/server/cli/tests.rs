@@ -302,8 +302,8 @@ fn check_config_names_the_changed_defaults_until_the_new_release_has_run() {
         let notes = output.lines().filter_map(|line| line.strip_prefix("WARN Changed since 0.7.0: "));
         notes.map(|note| note.split(' ').take(3).collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
     };
-    let affected = "clientPort=2181\nclientPortAddress=127.0.0.1\nautopurge.purgeInterval=1\n";
-    let all = ["if any znode", "the AdminServer shows", "the next start", "purges keep the"];
+    let affected = "clientPort=2181\nclientPortAddress=127.0.0.1\nautopurge.purgeInterval=1\nenforceQuota=true\n";
+    let all = ["if any znode", "the AdminServer shows", "a change of", "the next start", "purges keep the"];
     assert_eq!(notes("0.7.0", affected, 0o755), all);
     assert_eq!(notes(env!("CARGO_PKG_VERSION"), affected, 0o755), [""; 0]);
     assert_eq!(notes("0.7.0", "clientPort=2181\nadmin.enableServer=false\n", 0o750), [""; 0]);

@@ -19,7 +19,7 @@ pub(super) fn find(config: &Config) -> Vec<String> {
     if !release::is_before(&last, CHANGED_IN) {
         return Vec::new();
     }
-    let notes = of_access(config).into_iter().chain(of_files(config));
+    let notes = of_access(config).into_iter().chain(of_quotas(config)).chain(of_files(config));
     notes.map(|note| format!("Changed since {last}: {note}")).collect()
 }
 
@@ -54,6 +54,13 @@ fn of_access(config: &Config) -> Vec<String> {
         );
     }
     notes
+}
+
+/// Without `enforceQuota`, the configuration does not show whether anybody uses quotas.
+fn of_quotas(config: &Config) -> Option<String> {
+    let note = "a change of a quota needs the ADMIN permission on its subtree. Let scripts that set quotas log in as \
+                its owner, or as the super user";
+    config.enforce_quota.then(|| note.to_owned())
 }
 
 fn of_files(config: &Config) -> Vec<String> {
