@@ -107,15 +107,17 @@ fn a_standalone_server_on_a_members_files_names_no_members() {
 #[test]
 fn a_seeded_member_runs_standalone_only_on_purpose() {
     let (mut ensemble, _holder, backup) = with_backup();
-    let server = &mut ensemble.servers[0];
-    server.kill();
-    restore(server, backup.path());
-    server.configure("");
-    let (code, said) = server.start_in_vain();
-    assert!(code == Some(3) && said.contains("--split"), "{said}");
-    crate::data_guard::accept_loss(server, &["--split"]);
-    server.start();
-    assert_eq!(server.client().call(&exists("/lock", false)).err, -101);
+    ensemble.servers.iter_mut().for_each(Server::kill);
+    let new_log_dir = format!("dataLogDir={}\n", ensemble.servers[1].dir.path().join("log").display());
+    for (server, settings) in ensemble.servers.iter_mut().zip(["", &new_log_dir]) {
+        restore(server, backup.path());
+        server.configure(settings);
+        let (code, said) = server.start_in_vain();
+        assert!(code == Some(3) && said.contains("--split"), "{said}");
+        crate::data_guard::accept_loss(server, &["--split"]);
+        server.start();
+        assert_eq!(server.client().call(&exists("/lock", false)).err, -101);
+    }
 }
 
 /// The image writes `myid` for a standalone server too. After the first restore, its epoch is no longer 0.

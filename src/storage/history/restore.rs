@@ -51,7 +51,9 @@ pub(crate) fn is_unused(dirs: &DataDirs, snapshots: &[SnapshotFile]) -> Result<b
     // Apache 3.4, which logs no digests, leaves no other trace than its log.
     let may_be_of_3_4 =
         |first: Entry| first.time_ms() > restored.time.0 && first.logged().is_ok_and(|it| it.digest.is_none());
-    for log in apache_log::list(&dirs.log)? {
+    // A start checks its directories before it creates a missing one.
+    let logs = if dirs.log.is_dir() { apache_log::list(&dirs.log)? } else { Vec::new() };
+    for log in logs {
         if LogFile::of_apache(&log)?.first().is_some_and(may_be_of_3_4) {
             return Ok(false);
         }
