@@ -3,7 +3,7 @@
 //! Each script stays below its own root, so that many can run at once, and makes no request whose answer depends on
 //! others: it reads no `Stat` of `/` or of `/zookeeper/quota`, and watches never cover the whole tree. Known
 //! differences from docs/compat.md are left out: the opcodes 20 and -10, a wrong password for a connected session, and
-//! changes of a quota without the ADMIN permission on its subtree.
+//! changes of a quota without a permission on its subtree.
 
 mod malformed;
 

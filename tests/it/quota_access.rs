@@ -30,10 +30,10 @@ fn create_owned(owner: &mut Client, path: &str, of_others: i32) {
 }
 
 #[test]
-fn only_an_administrator_of_a_subtree_changes_its_quota() {
+fn only_the_owners_of_a_subtree_change_its_quota() {
     let server = Server::run(ADMIN);
     let mut owner = logged_in(&server, OWNER);
-    create_owned(&mut owner, "/app", perms::ALL & !perms::ADMIN);
+    create_owned(&mut owner, "/app", perms::READ | perms::CREATE | perms::DELETE);
     let mut stranger = server.client();
     stranger.call(&get("/keeper/feature_flags", false)).ok();
     stranger.call(&create("/zookeeper/quota/app", None)).ok();
@@ -44,10 +44,10 @@ fn only_an_administrator_of_a_subtree_changes_its_quota() {
             [create(&path, Some(data)), set(&path, Some(data)), set_acl(&path, &AclList::OPEN), delete(&path, -1)];
         stranger.call(&multi(&changes[..1]));
         assert_ne!(stranger.call(&exists(&path, false)).err, 0, "a multi has created {name}");
-        for mut administrator in [logged_in(&server, OWNER), logged_in(&server, "super:admin")] {
+        for mut allowed in [logged_in(&server, OWNER), logged_in(&server, "super:admin")] {
             for change in &changes {
                 assert_eq!(stranger.call(change).err, NO_AUTH, "operation {} on {name}", change.op);
-                administrator.call(change).ok();
+                allowed.call(change).ok();
             }
         }
     }
@@ -61,13 +61,17 @@ fn only_an_administrator_of_a_subtree_changes_its_quota() {
 }
 
 #[test]
-fn a_quota_on_a_missing_subtree_needs_the_permission_to_create_it() {
+fn a_quota_needs_the_permission_to_change_its_subtree_or_to_create_it() {
     let server = Server::run("");
     let mut owner = logged_in(&server, OWNER);
     create_owned(&mut owner, "/shared", perms::CREATE);
     create_owned(&mut owner, "/shared/closed", perms::READ);
+    create_owned(&mut owner, "/writable", perms::WRITE);
+    create_owned(&mut owner, "/managed", perms::ADMIN);
     let mut stranger = server.client();
     for (subtree, expected) in [
+        ("/writable", 0),
+        ("/managed", 0),
         ("/new", 0),
         ("/shared", NO_AUTH),
         ("/shared/new", 0),
@@ -91,7 +95,7 @@ fn the_shell_names_the_permission_that_a_quota_needs() {
     let refused = shell(&server.address()).args(set_quota).output().expect("it can be run");
     let message = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1), "{message}");
-    assert!(message.contains("ADMIN permission on its subtree"), "{message}");
+    assert!(message.contains("WRITE or ADMIN on its subtree"), "{message}");
 
     let login = server.dir.write("login", OWNER);
     let allowed = shell(&server.address()).arg("--login-file").arg(login).args(set_quota).output();

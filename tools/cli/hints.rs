@@ -90,7 +90,7 @@ pub fn for_failure(failure: &Failure, words: &[String], client: Option<&Client>)
             "Log in as the super user first: addauth digest super:PASSWORD".to_owned()
         }
         code::NO_AUTH if matches!(name, "setquota" | "delquota") => {
-            "A quota needs the ADMIN permission on its subtree, and write access below /zookeeper/quota. \
+            "A quota needs WRITE or ADMIN on its subtree, and write access below /zookeeper/quota. \
              `addauth digest USER:PASSWORD` logs you in"
                 .to_owned()
         }

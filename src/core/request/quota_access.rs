@@ -7,14 +7,14 @@
 use crate::proto::client::perms;
 use crate::tree::{DataTree, Znode};
 
-/// The znode whose ACL decides about the quota on `subtree`, and the permission that it must grant.
+/// The znode whose ACL decides about the quota on `subtree`, and the permissions of which it must grant one.
 ///
-/// That is ADMIN on the top of the subtree. If the top is missing, it is CREATE on the nearest ancestor, because
-/// whoever creates the top chooses its ACL.
+/// That is WRITE or ADMIN on the top of the subtree: many ACLs give ADMIN to nobody. If the top is missing, it is
+/// CREATE on the nearest ancestor, because whoever creates the top chooses its ACL.
 #[cold]
 pub(super) fn required<'a>(head: &'a DataTree, subtree: &str) -> (Znode<'a>, i32) {
     match head.get(subtree) {
-        Some(top) => (top, perms::ADMIN),
+        Some(top) => (top, perms::WRITE | perms::ADMIN),
         None => (head.tree().nodes_along(subtree).pop().expect("the root exists"), perms::CREATE),
     }
 }

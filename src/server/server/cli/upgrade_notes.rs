@@ -58,7 +58,7 @@ fn of_access(config: &Config) -> Vec<String> {
 
 /// Without `enforceQuota`, the configuration does not show whether anybody uses quotas.
 fn of_quotas(config: &Config) -> Option<String> {
-    let note = "a change of a quota needs the ADMIN permission on its subtree. Let scripts that set quotas log in as \
+    let note = "a change of a quota needs WRITE or ADMIN on its subtree. Let scripts that set quotas log in as \
                 its owner, or as the super user";
     config.enforce_quota.then(|| note.to_owned())
 }
