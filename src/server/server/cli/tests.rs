@@ -306,6 +306,8 @@ fn check_config_names_the_changed_defaults_until_the_new_release_has_run() {
     let all = ["if any znode", "the AdminServer shows", "a change of", "the next start", "purges keep the"];
     assert_eq!(notes("0.7.0", affected, 0o755), all);
     assert_eq!(notes(env!("CARGO_PKG_VERSION"), affected, 0o755), [""; 0]);
+    let local = "clientPort=2181\nclientPortAddress=127.0.0.1\nadmin.serverAddress=127.0.0.1\n";
+    assert_eq!(notes("0.7.0", local, 0o750), ["if any znode"]);
     assert_eq!(notes("0.7.0", "clientPort=2181\nadmin.enableServer=false\n", 0o750), [""; 0]);
 }
 

@@ -6,7 +6,7 @@ use ringkeeper_common::{private_files, release};
 use ringkeeper_storage::journal::{self, Filter, Kind};
 use ringkeeper_storage::snapshot;
 
-use crate::config::Config;
+use crate::config::{ClientAddr, Config};
 
 /// The release that has changed these defaults.
 const CHANGED_IN: (u32, u32) = (0, 8);
@@ -45,8 +45,10 @@ fn of_access(config: &Config) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let is_local = config.client_addr.is_none_or(|addr| addr.ip.is_some_and(|ip| ip.is_loopback()));
-    if is_local || !config.client_auth.enforced_schemes.is_empty() {
+    let is_local = |addr: ClientAddr| addr.ip.is_some_and(|ip| ip.is_loopback());
+    let has_local_clients = config.client_addr.is_some_and(is_local);
+    let reaches_further = config.client_addr.is_none() || has_local_clients && !is_local(admin.addr);
+    if reaches_further || !config.client_auth.enforced_schemes.is_empty() {
         notes.push(
             "the AdminServer shows znodes only to callers that could connect as clients. For others, set \
              DigestAuthenticationProvider.superDigest"
