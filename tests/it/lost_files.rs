@@ -3,10 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use ringkeeper_core::types::{Epoch, WallMs, Zxid};
-use ringkeeper_core::zab::guard::Acceptance;
 use ringkeeper_storage::log::segments;
-use ringkeeper_storage::meta::{accepted_loss, open_segments, restored};
 use ringkeeper_testkit::*;
 
 use crate::data_guard::accept_loss;
@@ -96,24 +93,4 @@ fn the_snapshot_of_a_clean_stop_needs_no_log() {
     remove_all(&server.log_dir(), |name| name.starts_with("ringlog."));
     server.start();
     server.client().call(&exists("/late", false)).ok();
-}
-
-#[test]
-fn the_golden_records_are_read_and_written_unchanged() {
-    let (golden, dir) = (repository().join("tests/golden/records-1"), Dir::new());
-    let accepted = accepted_loss::load(&golden).unwrap().unwrap();
-    assert_eq!(
-        (accepted.state.zxid, accepted.epoch, accepted.acceptance),
-        (Zxid(0x2_0000_0005), Epoch(3), Acceptance::Split)
-    );
-    accepted_loss::save(dir.path(), accepted).unwrap();
-    let restore = restored::load(&golden).unwrap().unwrap();
-    assert_eq!((restore.zxid, restore.least_epoch(WallMs(0))), (Zxid(0x2_0000_0005), Epoch(31_536_000)));
-    restored::save(dir.path(), restore, false).unwrap();
-    let open = open_segments::load(&golden).unwrap().unwrap();
-    assert_eq!((open.segments.len(), open.reached, open.stopped), (2, Some(Zxid(0x10)), Some(Zxid(0x2a))));
-    open_segments::save(dir.path(), &open).unwrap();
-    for name in ["acceptedLoss", "restored", "openSegments"] {
-        assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");
-    }
 }

@@ -28,6 +28,7 @@ mod failover;
 mod failure_detector;
 mod flushes;
 mod four_letter_words;
+mod golden_records;
 mod health;
 mod help_examples;
 mod history_model;
