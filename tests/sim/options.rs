@@ -105,7 +105,7 @@ options! {
 }
 
 /// Options that need a healthy ensemble, and so remove all other faults.
-const SCENARIOS: [&str; 2] = ["waits", "jobs"];
+pub const SCENARIOS: [&str; 2] = ["waits", "jobs"];
 
 /// How long an epoch must last at least with servers that behave like Apache's.
 const APACHE_EPOCH_MIN_MS: u64 = 1_000;

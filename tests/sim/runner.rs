@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
     use crate::jobs::JobFault;
-    use crate::options::SHRINKABLE;
+    use crate::options::{SCENARIOS, SHRINKABLE};
 
     /// Runs that have failed before, one per line: the options from the failure, with a description after `#`.
     const REGRESSIONS: &str = include_str!("regressions");
@@ -409,5 +409,17 @@ mod tests {
             hash
         });
         assert_ne!(hashes[0], hashes[1]);
+    }
+
+    #[test]
+    #[ignore = "slow without optimization; `cargo test-sim` runs it, in the suite `sim`"]
+    fn the_same_seed_is_the_same_run_in_each_scenario() {
+        run::keep_panics_quiet();
+        for scenario in SCENARIOS {
+            for seed in 0..3 {
+                let options = Options::parse(&format!("seed={seed} {scenario}=1 shards=3")).expect("options");
+                assert_eq!(check(&options), check(&options), "{options}");
+            }
+        }
     }
 }

@@ -224,6 +224,11 @@ impl Inbox {
 impl Worker {
     /// Starts its thread, which inherits the cores of this one.
     pub fn start(self) {
+        // With a real thread, a simulation would depend on real time. It sends only words that query no shard.
+        #[cfg(feature = "sim")]
+        if crate::runtime::simulated::is_running() {
+            return self.run();
+        }
         if let Err(error) = thread::Builder::new().name("replies".to_owned()).spawn(|| self.run()) {
             tracing::warn!("Cannot start a thread for a four-letter word or a command: {error}");
         }
