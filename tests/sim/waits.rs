@@ -57,7 +57,7 @@ pub fn limit(settings: &mut Settings, options: &Options) {
         settings.throttle.requests_max = 20;
     } else if options.seed % 4 == 1 {
         settings.outstanding_max = 20;
-    } else if options.seed % 4 == 3 {
+    } else if has_little_memory(options) {
         settings.deferred_bytes_max = 64 << 10;
     }
 }
@@ -66,13 +66,20 @@ fn has_throttle(options: &Options) -> bool {
     options.seed % 4 == 2
 }
 
+fn has_little_memory(options: &Options) -> bool {
+    options.seed % 4 == 3
+}
+
 impl World {
     /// Lets flushes hang as often as the option `waits` says, each time with new lock holders.
     pub fn keep_clients_waiting(&mut self) {
+        let loads: &[Load] =
+            if has_little_memory(&self.options) { &Load::WITH_LITTLE_MEMORY } else { &Load::IN_STALLS };
         for stall in 0..self.options.waits() {
             let timeout_ms = self.chance.pick(&[4000, 6000]);
             let holders = (0..HOLDERS).map(|number| {
-                let (library, load) = (self.chance.pick(&Library::ALL), self.chance.pick(&Load::IN_STALLS));
+                let library = self.chance.pick(&Library::ALL);
+                let load = self.chance.pick(loads);
                 self.start_holder(format!("/lock-{stall}-{number}"), library, load, timeout_ms)
             });
             let holders: Vec<Rc<Holder>> = holders.collect();
@@ -178,7 +185,9 @@ impl World {
             // It waits for nothing, so this is Apache's bound.
             Load::None => end_us.max(died_us + timeout_us),
             Load::Burst | Load::LimitedFlood => end_us.max(died_us) + timeout_us * 7 / 4,
-            Load::Trickle | Load::Flood | Load::Reads | Load::LimitedBurst => end_us.max(died_us) + timeout_us,
+            Load::Trickle | Load::LongTrickle | Load::Flood | Load::Reads | Load::LimitedBurst => {
+                end_us.max(died_us) + timeout_us
+            }
         };
         if self.now_us > due_us + 1000 * SLACK_MS && self.checker.model.now(&holder.lock).is_some() {
             let dead_ms = (self.now_us - died_us) / 1000;

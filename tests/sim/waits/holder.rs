@@ -43,6 +43,8 @@ pub enum Load {
     None,
     /// Two writes a second.
     Trickle,
+    /// One long write a second. The first comes after a flood has taken the server's memory.
+    LongTrickle,
     /// More writes than a batch and the server's look-ahead take.
     Flood,
     /// Reads with long replies.
@@ -79,6 +81,16 @@ impl Library {
 impl Load {
     pub const IN_STALLS: [Load; 6] =
         [Load::None, Load::Trickle, Load::Flood, Load::Reads, Load::LimitedBurst, Load::LimitedFlood];
+    /// Only a connection without unanswered requests waits for memory, and only if a flood shares its shard.
+    pub const WITH_LITTLE_MEMORY: [Load; 7] = [
+        Load::Trickle,
+        Load::LongTrickle,
+        Load::LongTrickle,
+        Load::Flood,
+        Load::Flood,
+        Load::Reads,
+        Load::LimitedFlood,
+    ];
 
     pub fn is_limited(self) -> bool {
         matches!(self, Load::LimitedBurst | Load::LimitedFlood)
@@ -253,7 +265,7 @@ impl Holder {
         };
         match (self.load, session.steps % 50) {
             (Load::Trickle, 0 | 25) => send(1, OpCode::SetData, &|out| set(1, out)),
-            (Load::Flood, _) => send(1, OpCode::SetData, &|out| set(DATA.len(), out)),
+            (Load::LongTrickle, 25) | (Load::Flood, _) => send(1, OpCode::SetData, &|out| set(DATA.len(), out)),
             (Load::Reads, 0) => send(300, OpCode::GetData, &get),
             (Load::Reads, 25) => send(3, OpCode::MultiRead, &long_read),
             (Load::Burst, _) if session.steps == 0 => send(3000, OpCode::SetData, &|out| set(1, out)),
