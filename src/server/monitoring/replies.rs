@@ -224,17 +224,13 @@ impl Inbox {
 impl Worker {
     /// Starts its thread, which inherits the cores of this one.
     pub fn start(self) {
-        // With a real thread, a simulation would depend on real time. It sends only words that query no shard.
-        #[cfg(feature = "sim")]
-        if crate::runtime::simulated::is_running() {
-            return self.run();
-        }
         if let Err(error) = thread::Builder::new().name("replies".to_owned()).spawn(|| self.run()) {
             tracing::warn!("Cannot start a thread for a four-letter word or a command: {error}");
         }
     }
 
-    fn run(mut self) {
+    /// Answers the callers on this thread. Blocks.
+    pub(crate) fn run(mut self) {
         while let Some(WaitingBatch { access, callers, job }) = self.next_batch() {
             let mut batch =
                 Batch { worker: &mut self, callers, buffer: Vec::new(), waited: Duration::ZERO, aside: None };

@@ -17,7 +17,7 @@ use ringkeeper_core::types::CnxnId;
 
 use super::ClientShard;
 use crate::access::Access;
-use crate::monitoring::replies::{Piece, Reply};
+use crate::monitoring::replies::{Piece, Reply, Worker};
 use crate::monitoring::words::failure_text;
 use crate::runtime;
 use crate::shard::mesh::Notify;
@@ -75,7 +75,7 @@ impl ClientShard {
             Ok((reply, worker)) => {
                 if let Some(worker) = worker {
                     // A thread that this one starts would be pinned to its core.
-                    runtime::spawn(runtime::blocking(|| worker.start()));
+                    runtime::spawn(runtime::blocking(|| start(worker)));
                 }
                 self.words.callers.borrow_mut().push_back(Caller { cnxn, reply, has_begun: false });
                 self.words.arrived.notify();
@@ -98,6 +98,15 @@ impl ClientShard {
             }
         }
     }
+}
+
+fn start(worker: Worker) {
+    // With a real thread, a simulation would depend on real time. It sends only words that query no shard.
+    #[cfg(feature = "sim")]
+    if runtime::simulated::is_running() {
+        return worker.run();
+    }
+    worker.start();
 }
 
 impl Words {
