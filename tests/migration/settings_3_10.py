@@ -69,7 +69,9 @@ class Member(Server):
         assert done.returncode == 0, done
 
     def accepts(self, certificate: Path) -> bool:
-        context = ssl.create_default_context(cafile=STORES / "ca.pem")
+        # The default context also demands extensions that the golden certificates lack.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(STORES / "ca.pem")
         context.load_cert_chain(certificate)
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.secure_port), 20) as plain:
             client = context.wrap_socket(plain, server_hostname="localhost")
