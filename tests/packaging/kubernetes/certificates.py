@@ -75,7 +75,9 @@ class Issuer:
 
     def wait_until_shown(self, host: str, port: int, fingerprint: str) -> None:
         """Waits until new connections see this certificate, and it is valid for the name and the root authority."""
-        context = ssl.create_default_context(cafile=str(self.root / "root.crt"))
+        # The default context also demands a key usage in each CA's certificate.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(self.root / "root.crt")
 
         def is_shown() -> bool:
             with (
