@@ -312,6 +312,27 @@ fn check_config_names_the_changed_defaults_until_the_new_release_has_run() {
 }
 
 #[test]
+fn check_config_names_the_changed_defaults_whatever_the_other_members_run() {
+    let has_notes = |own: &str, other: &str| {
+        let servers: String = (1..4).map(|id| format!("server.{id}=127.0.0.1:{id}:1{id}\n")).collect();
+        let setup = Setup::new(&format!("dataDir=@/data\ninitLimit=10\nsyncLimit=5\n{servers}"), "");
+        setup.scratch.write("data/myid", "1");
+        let dir = setup.scratch.path().join("data/version-2");
+        fs::create_dir_all(&dir).unwrap();
+        let starts = [(1, own), (2, other)].map(|(id, release)| {
+            let text = format!("The server started: 3.9.7-ringkeeper-{release}.");
+            Event { server: Some(id), text, ..Event::new(id, Kind::Start) }
+        });
+        journal::append(&dir, false, &starts).unwrap();
+        let output = setup.run("check-config");
+        assert!(output.ends_with("exit 0"), "{output}");
+        output.contains("WARN Changed since 0.7.0: ")
+    };
+    assert!(has_notes("0.7.0", env!("CARGO_PKG_VERSION")));
+    assert!(!has_notes(env!("CARGO_PKG_VERSION"), "0.7.0"));
+}
+
+#[test]
 fn an_operator_is_warned_of_ports_that_are_open_to_strangers() {
     let warning = "WARN Every machine that can reach the ports between servers can join this ensemble";
     let warns = |host: &str| {

@@ -15,7 +15,7 @@ const EVENTS_MAX: usize = 100_000;
 
 /// One text for each change, with the step to take. It only reads small files, so the server may run.
 pub(super) fn find(config: &Config) -> Vec<String> {
-    let Some(last) = last_release(&config.snapshot_dir()) else { return Vec::new() };
+    let Some(last) = last_release(config) else { return Vec::new() };
     if !release::is_before(&last, CHANGED_IN) {
         return Vec::new();
     }
@@ -23,11 +23,13 @@ pub(super) fn find(config: &Config) -> Vec<String> {
     notes.map(|note| format!("Changed since {last}: {note}")).collect()
 }
 
-/// The release of the last start in the journal.
-fn last_release(dir: &Path) -> Option<String> {
+/// The release of this server's last start. Its journal also has the starts of the other members.
+fn last_release(config: &Config) -> Option<String> {
     let filter = Filter { incidents: true, limit: EVENTS_MAX, ..Filter::default() };
-    let events = journal::read(dir, &filter, |_| {}).events;
-    let start = events.iter().filter(|event| event.kind == Kind::Start).max_by_key(|event| event.time)?;
+    let events = journal::read(&config.snapshot_dir(), &filter, |_| {}).events;
+    let me = config.ensemble.as_ref().map(|ensemble| ensemble.my_id.0);
+    let own = events.iter().filter(|event| event.server.is_none() || event.server == me);
+    let start = own.filter(|event| event.kind == Kind::Start).max_by_key(|event| event.time)?;
     let version = start.text.split(". ").next()?.trim_end_matches('.');
     release::number(version).map(str::to_owned)
 }
