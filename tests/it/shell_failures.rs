@@ -85,6 +85,7 @@ fn text_after_auth_is_refused() {
     ] {
         let (code, said) = typed(shell(&address), &format!("addauth digest bob:old\n{line}"));
         assert!(code == Some(1) && said.contains(advice), "{line}: {said}");
+        assert!(said.contains("This ACL was not set"), "{line}: {said}");
     }
     assert_eq!(done(&address, &["ls", "/"]), "[a, zookeeper]\n");
     assert!(done(&address, &["getAcl", "/a"]).contains("world"));

@@ -253,8 +253,8 @@ pub fn check_auth(acl: &Acl, perms: &str) -> Result<(), String> {
         None => format!("digest:{text}:PASSWORD:{perms}, and the shell prints the digest"),
     };
     Err(format!(
-        "The server ignores the text after auth:, so this is auth::{perms}, for all logins of this session. For one \
-         user, write {entry}"
+        "This ACL was not set, because the server would ignore the text after auth:. For all logins of this session, \
+         write auth::{perms}. For one user, write {entry}"
     ))
 }
 
