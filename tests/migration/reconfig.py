@@ -25,6 +25,11 @@ def version_of(text):
     return int(text.rsplit("version=", 1)[1], 16)
 
 
+def sorted_config(data):
+    """Apache's servers differ in the order of the lines, because each writes them in the order of its own HashMap."""
+    return "\n".join(sorted(data.decode().splitlines()))
+
+
 class Member(Server):
     """A server that allows reconfiguration. Its `server.N` line contains the port for clients."""
 
@@ -71,7 +76,7 @@ class Dynamic(Ensemble):
             joining = ",".join(server.line(role) for server, role in joining)
             leaving = ",".join(str(server.number) for server in leaving)
             text, stat = admin.reconfig(joining=joining, leaving=leaving, new_members=None)
-            text = text.decode()
+            text = sorted_config(text)
             assert version_of(text) == stat.mzxid > before, text
         except (ConnectionLoss, ConnectionClosedError, SessionExpiredError):
             # The leader has changed, and the server closed its connections before it sent the answer.
@@ -92,7 +97,7 @@ class Dynamic(Ensemble):
         try:
             client.start(TIMEOUT_S)
             client.sync("/")
-            return client.get("/zookeeper/config")[0].decode()
+            return sorted_config(client.get("/zookeeper/config")[0])
         except Exception:
             # The server does not serve clients at the moment.
             return None
