@@ -21,6 +21,18 @@ py() { "$harness/python" "$@"; }
 rust() { "$harness/filtered.sh" "$@"; }
 example() { "$target/debug/examples/$1" "${@:2}"; }
 
+# Runs all tests of tests/it. Those that need test hooks get the server of `cargo test`, because no other has them.
+all_of_it() {
+    local with_hooks=(
+        standalone::the_kept_files_have_all_writes_of_a_server_that_ran_alone
+        status::a_member_that_has_led_alone_returns_without_its_data
+        status::the_last_server_with_data_is_said_to_have_the_only_copy
+        status::the_only_copy_is_not_truncated_by_a_leader_that_uses_its_epoch_again
+    )
+    cargo_test it -- "${with_hooks[@]/#/--skip=}"
+    RINGKEEPER_TEST_PROGRAMS=$target/debug rust it "${with_hooks[@]}"
+}
+
 # Runs the tests of tests/faults that the filters select, one at a time. Porcupine then checks their histories.
 faults() {
     local histories
