@@ -328,13 +328,12 @@ fn many_watched_paths(count: usize) -> (u64, u64) {
     for client in &mut clients {
         work_off(client, (0..A_CONNECTION).map(|i| exists(&path(i), false)), |reply| assert_eq!(reply.err, -101));
     }
+    // Nobody writes meanwhile, because the server keeps about 300 bytes of each recent write.
     let before = server.resident_bytes();
-    let beside = Beside::start(&server);
     for (client, first) in clients.iter_mut().zip((0..count).step_by(A_CONNECTION)) {
         let watched = (first..count.min(first + A_CONNECTION)).map(|i| exists(&path(i), true));
         work_off(client, watched, |reply| assert_eq!(reply.err, -101));
     }
-    beside.tell("watching");
     let taken = server.resident_bytes().saturating_sub(before);
     for i in [0, count / 2, count - 1] {
         let zxid = writer.call(&create(&path(i), None)).zxid;
