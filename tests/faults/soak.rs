@@ -1,7 +1,7 @@
 //! Minutes or hours of mixed faults under load. Memory and file descriptors must not grow.
 
-use std::fs;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use ringkeeper_testkit::*;
 
@@ -16,7 +16,10 @@ const SHORT_CLIENTS: u64 = 3;
 const SHORT_CLIENTS_PAUSE: Duration = Duration::from_millis(30);
 /// The history for learners may grow for a long time, as intended. A small limit makes it reach its full size within
 /// minutes, even after a snapshot has replaced it.
-const SETTINGS: &str = "snapCount=2000\nringkeeper.committedLogBytes=4194304\n";
+const SETTINGS: &str = "snapCount=2000\nringkeeper.committedLogBytes=4194304\nmaxSessionTimeout=10000\n";
+/// A time without faults. A server keeps all changes for persistent watches, up to its limit, until one leader has
+/// lasted for twice `maxSessionTimeout`.
+const CALM: Duration = Duration::from_secs(21);
 /// Time between two checks of the history. Each begins a new one.
 const HISTORY: Duration = Duration::from_secs(60);
 /// Allowed growth, for the history for learners, and for connections that come and go.
@@ -61,7 +64,10 @@ fn assert_flat(server: usize, looks: &[Look]) {
 #[ignore = "takes RINGKEEPER_TEST_MINUTES; part of the suite `soak`"]
 fn soak() {
     let mut random = Random::from_environment();
-    let mut cluster = Ensemble::in_networks(3, SETTINGS).started();
+    let mut cluster = Ensemble::in_networks(3, SETTINGS);
+    // Only live memory counts. The allocator would keep several MB of freed memory.
+    cluster.servers[0].environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+    let mut cluster = cluster.started();
     let (begin, duration) = (Instant::now(), duration_or(Duration::from_secs(600)));
     let mut looks = Vec::new();
     let old = cluster.servers[0].pid();
@@ -83,6 +89,7 @@ fn soak() {
         visits += clients.stop();
         load.check(&mut cluster);
         histories += 1;
+        thread::sleep(CALM);
     }
     println!("{faults} faults, {histories} histories and {visits} short clients in {:?}", begin.elapsed());
     if looks.len() >= LOOKS_MIN {
