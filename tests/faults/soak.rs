@@ -65,8 +65,7 @@ fn assert_flat(server: usize, looks: &[Look]) {
 fn soak() {
     let mut random = Random::from_environment();
     let mut cluster = Ensemble::in_networks(3, SETTINGS);
-    // Only live memory counts. The allocator would keep several MB of freed memory.
-    cluster.servers[0].environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+    cluster.servers[0].keep_only_live_memory();
     let mut cluster = cluster.started();
     let (begin, duration) = (Instant::now(), duration_or(Duration::from_secs(600)));
     let mut looks = Vec::new();

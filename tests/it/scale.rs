@@ -315,8 +315,7 @@ fn a_hundred_thousand_watches_fire_at_once() {
 fn many_watched_paths(count: usize) -> (u64, u64) {
     const A_CONNECTION: usize = 10_000;
     let mut server = Server::new("4lw.commands.whitelist=wchs\n");
-    // The allocator keeps freed memory for some seconds, so a fast machine would count more of it.
-    server.environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+    server.keep_only_live_memory();
     server.start();
     let path = |i: usize| format!("/app/service/instance-{i:08}");
     let mut writer = server.client();

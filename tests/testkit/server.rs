@@ -399,6 +399,12 @@ impl Server {
         self.status("RssAnon:") * 1024
     }
 
+    /// From the next start on, the allocator returns freed memory at once. It would keep that for some seconds, so
+    /// [`Server::resident_bytes`] would depend on the machine's speed.
+    pub fn keep_only_live_memory(&mut self) {
+        self.environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+    }
+
     /// The greatest resident size so far in bytes, with mapped files.
     pub fn peak_bytes(&self) -> u64 {
         self.status("VmHWM:") * 1024

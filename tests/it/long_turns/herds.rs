@@ -70,7 +70,7 @@ pub fn check(client_shards: usize) -> Vec<String> {
          ringkeeper.segmentBytes=16777216\ntickTime=500\nmaxSessionTimeout={LONG_TIMEOUT_MS}\nmaxClientCnxns=0\n\
          4lw.commands.whitelist=*\n"
     ));
-    server.environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+    server.keep_only_live_memory();
     server.pretend_memory(MEMORY_MIB << 20);
     server.start();
     fill(&mut server.client());

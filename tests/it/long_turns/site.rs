@@ -104,7 +104,7 @@ impl Cluster {
         let mut ensemble =
             if servers == 1 { Ensemble::of([Server::new(&settings)]) } else { Ensemble::new(servers, 0, &settings) };
         for server in ensemble.servers.iter_mut().filter(|_| sizes.returns_memory) {
-            server.environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,thp:never".into()));
+            server.keep_only_live_memory();
         }
         let cluster = Cluster { ensemble: ensemble.with_long_waits().started(), client_shards, sizes };
         cluster.fill();
