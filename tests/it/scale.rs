@@ -312,7 +312,7 @@ fn a_hundred_thousand_watches_fire_at_once() {
 
 /// Some connections watch `count` paths together. Returns the server's memory for the watches, and the total length of
 /// the paths.
-fn many_watched_paths(count: usize) -> (u64, u64) {
+fn many_watched_paths(count: usize, has_writer: bool) -> (u64, u64) {
     const A_CONNECTION: usize = 10_000;
     let mut server = Server::new("4lw.commands.whitelist=wchs\n");
     server.keep_only_live_memory();
@@ -327,11 +327,14 @@ fn many_watched_paths(count: usize) -> (u64, u64) {
     for client in &mut clients {
         work_off(client, (0..A_CONNECTION).map(|i| exists(&path(i), false)), |reply| assert_eq!(reply.err, -101));
     }
-    // Nobody writes meanwhile, because the server keeps about 300 bytes of each recent write.
     let before = server.resident_bytes();
+    let beside = has_writer.then(|| Beside::start(&server));
     for (client, first) in clients.iter_mut().zip((0..count).step_by(A_CONNECTION)) {
         let watched = (first..count.min(first + A_CONNECTION)).map(|i| exists(&path(i), true));
         work_off(client, watched, |reply| assert_eq!(reply.err, -101));
+    }
+    if let Some(beside) = beside {
+        beside.tell("watching");
     }
     let taken = server.resident_bytes().saturating_sub(before);
     for i in [0, count / 2, count - 1] {
@@ -348,13 +351,15 @@ fn many_watched_paths(count: usize) -> (u64, u64) {
 
 #[test]
 fn fifty_thousand_paths_are_watched() {
-    many_watched_paths(50_000);
+    many_watched_paths(50_000, true);
 }
 
 #[test]
 #[ignore = "takes a minute; part of the suite `scale`"]
 fn a_million_paths_are_watched_in_64_mb_beyond_them() {
-    let (taken, paths) = many_watched_paths(1_000_000);
+    many_watched_paths(1_000_000, true);
+    // The server keeps about 300 bytes of each recent write, which would count as memory of the watches.
+    let (taken, paths) = many_watched_paths(1_000_000, false);
     let beyond = taken.saturating_sub(paths) as f64 / 1e6;
     println!("1,000,000 watches: {:.1} MB, {beyond:.1} MB beyond their paths", taken as f64 / 1e6);
     assert!(beyond <= 64.0, "{beyond:.1} MB beyond the paths");
