@@ -86,6 +86,9 @@ class Dynamic(Ensemble):
             admin.close()
         for server in self.running():
             wait(f"server {server.number} ({server.kind}) to know {text}", lambda: self.config_of(server) == text)
+        ours = [server for server in self.running() if server.kind == "ringkeeper"]
+        copies = {wait(f"server {server.number} to serve", lambda: self.config_data_of(server)) for server in ours}
+        assert len(copies) <= 1, f"ringkeeper's servers differ in the order of the lines: {copies}"
         return text
 
     def newer_config(self, server, before):
@@ -93,11 +96,15 @@ class Dynamic(Ensemble):
         return text if text and version_of(text) > before else None
 
     def config_of(self, server):
+        data = self.config_data_of(server)
+        return data and sorted_config(data)
+
+    def config_data_of(self, server):
         client = KazooClient(f"127.0.0.1:{server.client_port}", timeout=20)
         try:
             client.start(TIMEOUT_S)
             client.sync("/")
-            return sorted_config(client.get("/zookeeper/config")[0])
+            return client.get("/zookeeper/config")[0]
         except Exception:
             # The server does not serve clients at the moment.
             return None
