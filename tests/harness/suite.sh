@@ -29,7 +29,10 @@ all_of_it() {
         status::the_last_server_with_data_is_said_to_have_the_only_copy
         status::the_only_copy_is_not_truncated_by_a_leader_that_uses_its_epoch_again
     )
-    cargo_test it -- "${with_hooks[@]/#/--skip=}"
+    # Beside other tests, its follower lags, and the writes of an optimized leader wait for a backlog of expiries.
+    local alone=long_turns::no_wait_grows_while_a_leader_and_a_follower_apply_large_transactions
+    cargo_test it -- "${with_hooks[@]/#/--skip=}" --skip=$alone
+    rust it $alone
     RINGKEEPER_TEST_PROGRAMS=$target/debug rust it "${with_hooks[@]}"
 }
 
