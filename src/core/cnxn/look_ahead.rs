@@ -62,7 +62,6 @@ impl Cnxn {
 impl Cnxns {
     /// Records the new pings in the buffer, and answers those that are overdue. Returns whether to read on.
     pub(super) fn look_ahead(&mut self, now: Instant, slot: Slot, bytes: &[u8]) -> Progress {
-        self.deliver_events_to(slot);
         let cnxn = &mut self.slots[slot];
         let arrived = cnxn.paused_since.take().unwrap_or(now);
         let previous = if cnxn.looked_ahead > 0 { Some(cnxn.ahead_arrived) } else { cnxn.last_pending_since() };
@@ -78,9 +77,13 @@ impl Cnxns {
                 self.flow.ahead_bytes += length;
             }
         }
-        if cnxn.answer_overdue_pings(now, self.tree.zxid(), &mut self.counters) {
+        // A tick may wake all waiting connections for this, so their events stay queued unless a reply must follow.
+        if cnxn.has_overdue_ping(now) {
+            self.deliver_events_to(slot);
+            self.slots[slot].answer_overdue_pings(now, self.tree.zxid(), &mut self.counters);
             self.ready.push(slot);
         }
+        let cnxn = &mut self.slots[slot];
         let share = &mut self.limits.read_ahead;
         share.update(self.flow.ahead_bytes);
         let bytes_max = if cnxn.is_rate_limited() && share.total(self.flow.ahead_bytes) < share.limit() {

@@ -82,18 +82,16 @@ impl Cnxn {
         true
     }
 
-    /// Answers the pings that have waited too long. Returns whether there were any. The lease must have been checked.
-    pub(super) fn answer_overdue_pings(&mut self, now: Instant, zxid: Zxid, counters: &mut Counters) -> bool {
-        let before = self.pings.answered_early;
+    /// Answers the pings that have waited too long. The lease must have been checked.
+    pub(super) fn answer_overdue_pings(&mut self, now: Instant, zxid: Zxid, counters: &mut Counters) {
         while self.has_overdue_ping(now) {
             self.pings.unanswered.pop_front();
             self.pings.answered_early += 1;
             self.put_early_ping_reply(now, zxid, counters);
         }
-        self.pings.answered_early > before
     }
 
-    fn has_overdue_ping(&self, now: Instant) -> bool {
+    pub(super) fn has_overdue_ping(&self, now: Instant) -> bool {
         let Some(since) = self.pings.unanswered.front() else { return false };
         if self.close.is_some() {
             return false;

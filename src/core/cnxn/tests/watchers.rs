@@ -154,6 +154,28 @@ fn nothing_passes_the_queued_events_of_its_own_connection() {
 }
 
 #[test]
+fn waiting_readers_get_their_events_out_of_turn_only_before_a_ping_reply() {
+    let (mut world, crowd, _) = with_queued_events();
+    for id in &crowd {
+        get(&mut world, *id, 2, false);
+    }
+    world.look_once();
+    let sent = world.cnxns.counters().sent;
+    world.pass(look_ahead::STALLED_MS);
+    world.look_once();
+    assert!(crowd.iter().all(|id| world.cnxns.slots.get(*id).unwrap().looked_ahead > 0));
+    assert_eq!(world.cnxns.counters().sent, sent);
+
+    let pings = crowd[99];
+    let timeout_ms = world.cnxns.slots.get(pings).unwrap().timeout_ms();
+    world.request(pings, -2, OpCode::Ping, |_| {});
+    world.look_once();
+    world.pass(timeout_ms / 3);
+    world.look_once();
+    assert_eq!(world.replies(pings), [&[EVENT; QUEUED][..], &[(-2, 0)]].concat());
+}
+
+#[test]
 fn a_paused_watcher_misses_nothing_while_the_memory_for_output_lasts() {
     const EVENTS_EACH: usize = 10;
     let path = format!("/{}", "p".repeat(100_000));
