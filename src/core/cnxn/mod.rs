@@ -481,6 +481,11 @@ impl Cnxns {
         self.ordering_requests.iter().map(OrderingRequest::requests).sum()
     }
 
+    /// The requests for the ordering shard, oldest first.
+    pub fn ordering_requests(&self) -> &[OrderingRequest] {
+        &self.ordering_requests
+    }
+
     /// Takes the requests for the ordering shard, in order.
     pub fn take_ordering_requests(&mut self) -> std::vec::Drain<'_, OrderingRequest> {
         self.ordering_requests.drain(..)

@@ -1,6 +1,6 @@
 //! Messages between the shards that serve clients, the shard that orders writes, and the log.
 
-use std::ops::Range;
+use std::ops::{Range, RangeBounds};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -92,8 +92,8 @@ impl OrderingRequest {
 
     /// See [`Writes::multi_parts`].
     #[inline]
-    pub fn multi_parts(&self, parts_max: usize) -> usize {
-        if let OrderingRequest::Writes(writes) = self { writes.multi_parts(parts_max) } else { 0 }
+    pub fn multi_parts(&self, sizes: impl RangeBounds<usize>) -> usize {
+        if let OrderingRequest::Writes(writes) = self { writes.multi_parts(sizes) } else { 0 }
     }
 
     /// A request in the form in which learners forward it. `capture`: see [`Writes`].

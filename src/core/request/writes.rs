@@ -4,6 +4,7 @@
 //! shard adds what it can [precompute](super::precompute), and the ordering shard reads them in place. So only a multi
 //! needs allocations of its own, and a reference count that two cores change.
 
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -83,10 +84,10 @@ impl Writes {
         self.count
     }
 
-    /// Number of parts in the multis that were precomputed and have at most `parts_max`. A learner only forwards them,
-    /// and so has none.
-    pub fn multi_parts(&self, parts_max: usize) -> usize {
-        self.precomputed.iter().map(Precomputed::parts).filter(|parts| *parts <= parts_max).sum()
+    /// Number of parts in the precomputed multis whose number of parts is in `sizes`. A learner only forwards them, and
+    /// so has none.
+    pub fn multi_parts(&self, sizes: impl RangeBounds<usize>) -> usize {
+        self.precomputed.iter().map(Precomputed::parts).filter(|parts| sizes.contains(parts)).sum()
     }
 
     /// Whether one of the requests may create a quota.

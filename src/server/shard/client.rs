@@ -41,7 +41,7 @@ use self::handshakes::{Failure, Security};
 use self::inbox::Inbox;
 use self::lingering::Lingering;
 use self::read_pacing::ReadPacer;
-use self::read_quota::{COUNTED_PARTS_MAX, ReadQuota, ReadTicket, SHORT_READ_BYTES};
+use self::read_quota::{ReadQuota, ReadTicket, SHORT_READ_BYTES};
 use self::stream::ClientStream;
 use self::words::Words;
 use crate::config::PortKind;
@@ -589,8 +589,7 @@ impl ClientShard {
             match &self.uplink {
                 Uplink::Local(queue) if me.is_some() => {
                     let requests = cnxns.take_ordering_requests();
-                    self.read_quota
-                        .charge(requests.as_slice().iter().map(|request| request.multi_parts(COUNTED_PARTS_MAX)).sum());
+                    self.read_quota.charge_short_multis(requests.as_slice());
                     queue.order(requests);
                 }
                 Uplink::Local(queue) => queue.extend(cnxns.take_ordering_requests()),
@@ -671,7 +670,10 @@ impl ClientBuffers {
                 let mut cnxns = shard.cnxns.borrow_mut();
                 cnxns.batch_is_full(shard.is_batch_full());
                 let now = shard.read_clock(&mut cnxns);
-                cnxns.received(now, id, &mut self.input)
+                let earlier = cnxns.ordering_requests().len();
+                let progress = cnxns.received(now, id, &mut self.input);
+                shard.long_read_quota.charge_long_multis(&cnxns.ordering_requests()[earlier..]);
+                progress
             };
             if blocked {
                 shard.cnxns.borrow_mut().count_output(id);

@@ -15,11 +15,12 @@ use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
 use futures_lite::future::yield_now;
+use ringkeeper_core::request::messages::OrderingRequest;
 
 use crate::runtime::Rounds;
 use crate::shard::mesh::Notify;
 
-/// The cost of a read. That of a part of a multi is 1.
+/// The cost of a read. That of a part of a short multi is 1.
 const READ_COST: usize = 6;
 /// So many bytes of input add 1 to it.
 const BYTES_PER_COST: usize = 4 << 10;
@@ -32,9 +33,11 @@ pub(super) const SHORT_READ_BYTES: usize = 8 << 10;
 /// and a further system call, which a short queue avoids.
 const SHARED_READ_BYTES: usize = 1 << 20;
 
-/// A longer multi is not counted, because each small request of another client would then wait here for all of them.
-/// The ordering shard's [budget](ringkeeper_core::work) limits those.
-pub(super) const COUNTED_PARTS_MAX: usize = 32;
+/// A longer multi counts only in the second quota, or each small request of another client would wait for all of them.
+const SHORT_MULTI_PARTS_MAX: usize = 32;
+/// To decode so many parts of a longer multi costs 1. The ordering shard's [budget](ringkeeper_core::work) limits the
+/// rest of its work.
+const DECODED_PARTS_PER_COST: usize = 4;
 
 /// A place in the order of all connections that have waited.
 pub(super) type ReadTicket = u64;
@@ -75,7 +78,7 @@ impl ReadQuota {
 
     /// Adds to the cost of this round.
     #[inline]
-    pub(super) fn charge(&self, cost: usize) {
+    fn charge(&self, cost: usize) {
         self.used.set(self.used.get() + cost);
         if self.used.get() >= ROUND_COST_MAX / 2 {
             self.running_low.notify();
@@ -87,6 +90,21 @@ impl ReadQuota {
     pub(super) fn charge_bytes(&self, bytes: usize) {
         if bytes >= BYTES_PER_COST {
             self.charge(bytes / BYTES_PER_COST);
+        }
+    }
+
+    /// Adds the cost of ordering the short multis among these requests.
+    #[inline]
+    pub(super) fn charge_short_multis(&self, requests: &[OrderingRequest]) {
+        self.charge(requests.iter().map(|request| request.multi_parts(..=SHORT_MULTI_PARTS_MAX)).sum());
+    }
+
+    /// Adds the cost of decoding the other multis.
+    #[inline]
+    pub(super) fn charge_long_multis(&self, requests: &[OrderingRequest]) {
+        let parts: usize = requests.iter().map(|request| request.multi_parts(SHORT_MULTI_PARTS_MAX + 1..)).sum();
+        if parts > 0 {
+            self.charge(parts / DECODED_PARTS_PER_COST);
         }
     }
 
