@@ -31,7 +31,7 @@ fn is_bound(server: &Server) -> bool {
     identity::load(&server.log_dir()).unwrap().is_some_and(|it| it.ensemble.is_bound)
 }
 
-fn wait_for_identity(ensemble: &Ensemble) {
+pub fn wait_for_identity(ensemble: &Ensemble) {
     wait_for("the identity", || ensemble.servers.iter().all(is_bound).then_some(()));
 }
 

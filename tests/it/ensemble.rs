@@ -14,11 +14,14 @@ use ringkeeper_testkit::*;
 use rustix::process::{Signal, kill_process};
 
 use super::observers::metric;
+use crate::data_guard::wait_for_identity;
 use crate::log_replay::has_logged;
 
 /// Makes the leader of three servers log a write that no other server has. Then it kills the followers, so that the
 /// leader steps down. Returns the leader and the others.
 fn log_at_the_leader_alone(ensemble: &mut Ensemble, path: &str) -> (usize, Vec<usize>) {
+    // A follower that is killed before it has saved its identity looks wiped, and waits for the leader.
+    wait_for_identity(ensemble);
     let leader = ensemble.leader();
     let rest = ensemble.others(leader);
     let mut client = ensemble.servers[leader].client();
