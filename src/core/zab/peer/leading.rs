@@ -14,9 +14,12 @@ use crate::zab::effect::{Effect, Mode};
 use crate::zab::leader::{self, Leader, SyncSources};
 use crate::zab::quorum::QuorumView;
 
+/// After an election, a voter that follows the new leader connects to it within this time.
+const VOTER_CONNECTS_MS: u64 = 2000;
+
 impl Peer {
     /// A leader that loses its voters before they have acknowledged its history steps down at once. It has lost
-    /// those that look again, and those of `lost` that are not connected as learners either.
+    /// those that look again. It has also lost those that are not connected as learners, if they are in `lost` or late.
     pub(super) fn on_voter_looking(&mut self, voter: ServerId, epoch: Option<Epoch>, lost: &BTreeSet<ServerId>) {
         if self.view.is_voter(voter) {
             self.others.insert(voter);
@@ -29,7 +32,9 @@ impl Peer {
         if self.view.current().is_voter(voter) || !self.settings.observing.masters {
             leading.supporters.remove(&voter);
         }
-        let remaining = leading.supporters.iter().filter(|id| !lost.contains(id) || leading.leader.has_learner(**id));
+        let are_late = self.at.0.since_ms(leading.since) >= VOTER_CONNECTS_MS;
+        let is_present = |id: &ServerId| *id == self.settings.id || leading.leader.has_learner(*id);
+        let remaining = leading.supporters.iter().filter(|id| is_present(id) || !are_late && !lost.contains(id));
         if !leading.leader.is_established()
             && !leading.leader.has_learner(voter)
             && !self.view.contains_quorum(&remaining.copied().collect())

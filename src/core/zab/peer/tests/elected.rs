@@ -65,6 +65,21 @@ fn a_winner_whose_voter_has_died_steps_down_when_another_one_looks() {
     }
 }
 
+/// Server 1 has a longer list of voters, and needs the vote of server 3. That abstains while server 2 has a role.
+#[test]
+fn a_winner_whose_voter_does_not_connect_steps_down_when_another_one_looks() {
+    let mut c = Cluster::new(THREE);
+    c.start(2);
+    c.server(2).looking = None;
+    c.event(2, Event::Elected(ServerId(2), [1, 2].map(ServerId).into()));
+    for (ms, steps_down) in [(1999, false), (1, true)] {
+        c.now = c.now.after_ms(ms);
+        c.event(2, Event::VoterLooking(ServerId(3), None, BTreeSet::new()));
+        c.deliver_all();
+        assert_eq!(c.server(2).looking.is_some(), steps_down);
+    }
+}
+
 /// After their restart, they have accepted the epoch already, and do not count. All would wait for `initLimit`.
 #[test]
 fn a_winner_steps_down_when_the_acknowledgements_of_every_quorum_are_lost() {
