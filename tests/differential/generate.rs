@@ -411,7 +411,11 @@ impl Generator<'_> {
             ]);
             let name = if self.is_odd(4) { self.random.pick(&["get", "setAcl", "sync", "multiRead"]) } else { name };
             if !self.without.iter().any(|without| without == name) {
-                let part = self.arguments(name);
+                let mut part = self.arguments(name);
+                if name == "createContainer" {
+                    // With an ephemeral flag, Apache also makes a container, but refuses children until its commit.
+                    part = without_ephemeral_flag(&part);
+                }
                 self.lines.push(format!("| {part}"));
             }
         }
@@ -495,5 +499,14 @@ impl Generator<'_> {
             7 => self.push(cnxn, &format!("connect timeout={timeout} readonly={readonly} seen={seen}")),
             _ => self.push(cnxn, &format!("connect session={other} timeout=30000 readonly={readonly} seen={seen}")),
         }
+    }
+}
+
+/// A create, whose last argument may be its flags.
+fn without_ephemeral_flag(create: &str) -> String {
+    match create.rsplit_once(" flags=") {
+        Some((start, "1")) => format!("{start} flags=0"),
+        Some((start, "3")) => format!("{start} flags=2"),
+        _ => create.to_owned(),
     }
 }
