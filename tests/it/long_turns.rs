@@ -33,16 +33,15 @@ struct Job {
     name: String,
     /// If all sessions act at once: how many small requests each is worth. A bystander has its turn after those.
     requests_per_session: usize,
-    /// At the small sizes, the leader may propose the whole job before it waits for a commit. A follower applies all of
-    /// that before a later write. So only the large sizes show that this wait has a limit.
-    fits_before_a_commit: bool,
+    /// Whether the server proposes deletes ahead of their commits. A later write then waits for those.
+    proposes_ahead: bool,
     /// Prepares the job, measures it, and checks that it has had its effect. It can run repeatedly.
     run: Box<dyn Fn(&mut Site<'_>) -> Measurement>,
 }
 
 impl Job {
     fn new(name: impl Into<String>, run: impl Fn(&mut Site<'_>) -> Measurement + 'static) -> Job {
-        Job { name: name.into(), requests_per_session: 0, fits_before_a_commit: false, run: Box::new(run) }
+        Job { name: name.into(), requests_per_session: 0, proposes_ahead: false, run: Box::new(run) }
     }
 
     fn with_requests_per_session(self, requests_per_session: usize) -> Job {
@@ -61,12 +60,12 @@ fn jobs(site: &Site<'_>, is_selected: fn(&str) -> bool) -> Vec<Job> {
     jobs
 }
 
-/// Checks that no wait grows from a tenth of [`Sizes::SMALL`] to the whole. An ensemble has two servers, so that the
-/// leader cannot run ahead of a follower that gets no CPU time.
-fn check_growth(roles: &[Role], client_shards: usize, is_selected: fn(&str) -> bool) {
+/// Checks that no wait grows from a tenth of the sizes to the whole. An ensemble has two servers, so that the leader
+/// cannot commit without a follower that gets no CPU time.
+fn check_growth(sizes: Sizes, roles: &[Role], client_shards: usize, is_selected: fn(&str) -> bool) {
     let servers = if roles == [Role::Standalone] { 1 } else { 2 };
-    let cluster = Cluster::start(servers, client_shards, Sizes::SMALL);
-    let tenth = LazyCell::new(|| Cluster::start(servers, client_shards, Sizes::SMALL.percent(10)));
+    let cluster = Cluster::start(servers, client_shards, sizes);
+    let tenth = LazyCell::new(|| Cluster::start(servers, client_shards, sizes.percent(10)));
     let mut failures = Vec::new();
     for role in roles {
         let mut site = Site::new(&cluster, *role);
@@ -108,21 +107,30 @@ fn no_wait_grows_on_a_standalone_server() {
         "command shed_connections",
         "command restore",
     ];
-    check_growth(&[Role::Standalone], 1, |job| !COSTLY.contains(&job));
+    check_growth(Sizes::SMALL, &[Role::Standalone], 1, |job| !COSTLY.contains(&job));
 }
 
 #[test]
 fn no_wait_grows_while_a_leader_and_a_follower_apply_large_transactions() {
-    check_growth(&[Role::Leader, Role::Follower], 1, |job| ["sessions expire", "a quota is set"].contains(&job));
+    const JOBS: [&str; 2] = ["sessions expire", "a quota is set"];
+    check_growth(Sizes::SMALL, &[Role::Leader, Role::Follower], 1, |job| JOBS.contains(&job));
 }
 
 #[test]
 #[ignore = "takes minutes; part of the suite `long-turns`"]
 fn no_wait_grows_in_any_role_with_1_4_and_16_client_shards() {
     for client_shards in [1, 4, 16] {
-        check_growth(&[Role::Standalone], client_shards, |_| true);
-        check_growth(&[Role::Leader, Role::Follower], client_shards, |_| true);
+        check_growth(Sizes::SMALL, &[Role::Standalone], client_shards, |_| true);
+        check_growth(Sizes::SMALL, &[Role::Leader, Role::Follower], client_shards, |_| true);
     }
+}
+
+#[test]
+#[ignore = "takes minutes; part of the suite `long-turns`"]
+fn no_wait_grows_beyond_the_limit_of_uncommitted_expiries() {
+    let sizes = Sizes::SMALL.with_sessions(2000);
+    check_growth(sizes, &[Role::Standalone], 1, |job| job == "sessions expire");
+    check_growth(sizes, &[Role::Leader, Role::Follower], 1, |job| job == "sessions expire");
 }
 
 #[test]

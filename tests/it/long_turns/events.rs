@@ -20,7 +20,7 @@ pub fn jobs() -> Vec<Job> {
         Job::new("sessions connect", sessions_connect).with_requests_per_session(CONNECTION_REQUESTS),
         Job::new("sessions ping", sessions_ping).with_requests_per_session(1),
         Job::new("sessions close", sessions_close).with_requests_per_session(1),
-        Job { fits_before_a_commit: true, ..Job::new("sessions expire", sessions_expire) },
+        Job { proposes_ahead: true, ..Job::new("sessions expire", sessions_expire) },
         Job::new("connections break", connections_break).with_requests_per_session(CONNECTION_REQUESTS),
         Job::new("sessions reconnect", sessions_reconnect).with_requests_per_session(CONNECTION_REQUESTS),
         Job::new("watches are restored", |site| watches_are_restored(site, false)).with_requests_per_session(1),

@@ -70,6 +70,10 @@ impl Sizes {
         returns_memory: false,
     };
 
+    pub fn with_sessions(self, sessions: usize) -> Sizes {
+        Sizes { sessions, ..self }
+    }
+
     /// Each session stays as large as it is.
     pub fn percent(self, percent: usize) -> Sizes {
         let batches = |size: usize| (size * percent / 100).next_multiple_of(BATCH);
