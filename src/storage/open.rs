@@ -13,6 +13,7 @@ pub mod empty_dir;
 pub mod interleaved_logs;
 pub(crate) mod load;
 pub(crate) mod missing_files;
+pub mod put_back;
 pub(crate) mod recent_changes;
 mod records;
 mod sources;

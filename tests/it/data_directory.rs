@@ -344,6 +344,8 @@ fn an_older_copy_that_is_put_back_after_a_crash_is_not_undone_by_the_log() {
     }
     let (code, said) = server.start_in_vain();
     assert!(code == Some(3) && said.contains("move ringlog.* to another directory"), "{said}");
+    let said = ends_with(1, log_tool(&["verify", text(&server.log_dir())]));
+    assert!(said.contains("move ringlog.* to another directory"), "{said}");
     for file in files_in(&server.log_dir()).iter().filter(|file| text(file).contains("/ringlog.")) {
         fs::remove_file(file).unwrap();
     }

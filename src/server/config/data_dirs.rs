@@ -8,15 +8,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf, absolute};
 use std::{fs, io};
 
-use ringkeeper_core::types::Zxid;
 use ringkeeper_storage::directory::{
-    APACHE_LOG, LOG_DIR, LOG_MOUNT, LOG_OWNER, SEGMENT, SESSION_IDS, SNAPSHOT, is_marker_for_apache, is_same_dir,
-    recorded_log_dir, recorded_path,
+    APACHE_LOG, LOG_DIR, LOG_MOUNT, LOG_OWNER, SEGMENT, SNAPSHOT, is_marker_for_apache, is_same_dir, recorded_log_dir,
+    recorded_path,
 };
-use ringkeeper_storage::log::segments::{self, aliases};
 use ringkeeper_storage::meta::accepted_loss;
-use ringkeeper_storage::readers::{FileKind, Item, LogReader, find_logs};
-use ringkeeper_storage::{open, snapshot};
+use ringkeeper_storage::open::{self, put_back};
+use ringkeeper_storage::readers::{FileKind, last_logged};
+use ringkeeper_storage::snapshot;
 use rustix::fs::{Access, access};
 
 use super::Config;
@@ -52,11 +51,12 @@ pub fn check_data_dirs(config: &Config) -> Result<(), StartError> {
     }
     if let Some(file) = log_left_behind(&snapshot, &log)
         && (!has_segments
-            || last_logged(file.parent(), FileKind::NativeLog) > last_logged(Some(&log), FileKind::NativeLog))
+            || file.parent().and_then(|dir| last_logged(dir, FileKind::NativeLog))
+                > last_logged(&log, FileKind::NativeLog))
     {
         return Err(StartError::LogLeftBehind { file, log_dir: log });
     }
-    if is_older_log_put_back(&snapshot, &log) {
+    if put_back::is_older_log(&config.data_dirs()) {
         return Err(StartError::OlderLogPutBack { log_dir: log });
     }
     match recorded_path(&snapshot, LOG_MOUNT).filter(|mount| !is_mount_point(mount)) {
@@ -72,7 +72,7 @@ pub fn check_data_dirs(config: &Config) -> Result<(), StartError> {
 fn has_current_log(log: &Path, snapshot: &Path) -> bool {
     let newest = snapshot::list_by_name(snapshot).ok().and_then(|files| Some(files.first()?.zxid));
     let has = |prefix| first_named(log, prefix).is_some();
-    let reaches = |kind| last_logged(Some(log), kind) >= newest;
+    let reaches = |kind| last_logged(log, kind) >= newest;
     has(SEGMENT) && reaches(FileKind::NativeLog) || has(APACHE_LOG) && reaches(FileKind::ApacheLog)
 }
 
@@ -111,36 +111,6 @@ fn note(file: &Path, path: Option<&Path>) -> io::Result<()> {
 fn log_left_behind(snapshot: &Path, log: &Path) -> Option<PathBuf> {
     let before = recorded_log_dir(snapshot)?;
     if is_same_dir(&before, log) { None } else { first_named(&before, SEGMENT) }
-}
-
-/// Whether somebody has replaced `snapshot.*` and `log.*` by older copies, and has left `ringlog.*`, which would undo
-/// that. A copy of the whole directory has separate aliases too, but its files have arrived in no such order.
-fn is_older_log_put_back(snapshot: &Path, log: &Path) -> bool {
-    let arrival = |path: &PathBuf| path.metadata().ok().map(|file| (file.ctime(), file.ctime_nsec()));
-    let segments = segments::list(log).unwrap_or_default();
-    let copies: Vec<PathBuf> = segments.iter().filter_map(|(sequence, _)| aliases::copy_of(log, *sequence)).collect();
-    let Some(newest_copy) = copies.last() else { return false };
-    let snapshots: Vec<PathBuf> =
-        snapshot::list_by_name(snapshot).into_iter().flatten().map(|file| file.path).collect();
-    let first_put_back = copies.iter().chain(&snapshots).filter_map(arrival).min();
-    let others = segments.into_iter().map(|(_, path)| path).chain([snapshot.join(SESSION_IDS)]);
-    let last_left = others.filter_map(|path| arrival(&path)).max();
-    let end = |path: &Path| last_logged(Some(path), FileKind::NativeLog);
-    first_put_back > last_left && end(newest_copy) < end(log)
-}
-
-/// The last transaction in the logs of that kind, in a directory or one file, as far as they can be read.
-fn last_logged(path: Option<&Path>, kind: FileKind) -> Option<Zxid> {
-    let files = find_logs(path?).ok()?;
-    let logs = files.iter().rev().filter(|file| file.kind == kind);
-    logs.filter_map(|file| LogReader::open(file).ok().flatten()).find_map(|mut reader| {
-        let mut last = None;
-        while let Ok(Item::Txn(entry)) = reader.read() {
-            last = Some(entry.zxid);
-        }
-        // An empty segment still names the transaction before it.
-        last.or_else(|| Some(reader.previous()?.zxid))
-    })
 }
 
 /// The highest directory above `path` that is on the same device.

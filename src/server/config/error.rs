@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use ringkeeper_common::terminal::one_line;
 use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::meta::member_data;
+use ringkeeper_storage::open::put_back;
 
 use super::secrets;
 
@@ -314,12 +315,7 @@ impl fmt::Display for StartError {
                 file.display(),
                 log_dir.display()
             ),
-            StartError::OlderLogPutBack { log_dir } => write!(
-                f,
-                "An older copy of the log was put back in {}, but ringlog.* there has later writes. To return to the copy, \
-                 move ringlog.* to another directory. To keep the later writes, remove log.*.ringlog.*",
-                log_dir.display()
-            ),
+            StartError::OlderLogPutBack { log_dir } => f.write_str(&put_back::refusal(log_dir)),
             StartError::LogNotMounted { mount, note } => write!(
                 f,
                 "The log is missing, because nothing is mounted at {}. Mount its file system; or, if you deleted or moved the \

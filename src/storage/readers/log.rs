@@ -112,6 +112,20 @@ impl LogFile {
     }
 }
 
+/// The last transaction in the logs of that kind, in a directory or one file, as far as they can be read.
+pub fn last_logged(path: &Path, kind: FileKind) -> Option<Zxid> {
+    let files = find_logs(path).ok()?;
+    let logs = files.iter().rev().filter(|file| file.kind == kind);
+    logs.filter_map(|file| LogReader::open(file).ok().flatten()).find_map(|mut reader| {
+        let mut last = None;
+        while let Ok(Item::Txn(entry)) = reader.read() {
+            last = Some(entry.zxid);
+        }
+        // An empty segment still names the transaction before it.
+        last.or_else(|| Some(reader.previous()?.zxid))
+    })
+}
+
 /// The last transaction of these files up to `zxid`.
 pub(crate) fn last_until(files: &[LogFile], zxid: Zxid) -> Result<Option<Entry>, StorageError> {
     let last = |file: &LogFile| file.entries().take_while(|it| !it.as_ref().is_ok_and(|it| it.zxid > zxid)).last();

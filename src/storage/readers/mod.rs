@@ -19,7 +19,7 @@ mod window;
 
 pub use crate::directory::version_dir as directory;
 pub use apache::ApacheReader;
-pub use log::{FileKind, LogFile, LogReader, find_logs};
+pub use log::{FileKind, LogFile, LogReader, find_logs, last_logged};
 pub(crate) use log::{apache_logs_after, last_change, last_until, list_logs};
 pub use native::NativeReader;
 pub use restore_window::{restore_window, window_begin};

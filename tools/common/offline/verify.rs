@@ -11,7 +11,7 @@ use ringkeeper_storage::directory::DataDirs;
 use ringkeeper_storage::history::fork;
 use ringkeeper_storage::log::apache_log;
 use ringkeeper_storage::meta::coverage;
-use ringkeeper_storage::open::{self, Flaw};
+use ringkeeper_storage::open::{self, Flaw, put_back};
 use ringkeeper_storage::readers::{FileKind, FileSurvey, Finding, LogFile, Severity, Survey, directory, find_logs};
 use ringkeeper_storage::snapshot;
 use serde_json::{Value, json};
@@ -94,6 +94,9 @@ fn add_directory_findings(
         let parts = files.iter().rfind(|file| file.sequence.is_none() && file.after < fork.first);
         let what = format!("{fork}; a server that starts here uses the newer one");
         end.add(parts.map_or(path, |file| &file.path), 0, Severity::Corruption, what)?;
+    }
+    if put_back::is_older_log(dirs) {
+        end.add(path, 0, Severity::Corruption, put_back::refusal(&dirs.log))?;
     }
     if !end.is_corrupt
         && open::is_data_dir(&dirs.snapshots)
