@@ -24,9 +24,9 @@ const WRITE_STAGES: f64 = 4.0;
 const SMALL_REQUEST_MS: f64 = 0.1;
 const CPU_MS_NEGLIGIBLE: f64 = 1000.0;
 const EXTRA_MIB_NEGLIGIBLE: f64 = 32.0;
-/// The server proposes so many deletes of an expiry before it waits for a commit (`docs/running.md`). Up to this size,
-/// a write can wait for the whole job, so only a larger site shows whether that wait stops growing.
-const UNCOMMITTED_DELETES_MAX: usize = 60_000;
+/// The server proposes so many deletes of an expiry before it waits for a commit. Up to this size, a write can wait for
+/// the whole job, so only two larger sites show whether that wait stops growing.
+const UNCOMMITTED_DELETES_MAX: usize = 30_000;
 
 pub const READ_MS_MAX: f64 = 50.0;
 pub const WRITE_MS_MAX: f64 = 200.0;
@@ -39,7 +39,7 @@ pub fn of_growth(job: &Job, site: &mut Site<'_>, mut at_tenth: impl FnMut() -> M
     let others_ms = SMALL_REQUEST_MS * (job.requests_per_session * site.sizes.sessions) as f64;
     let mut quantities = vec![Read, OrderingRead, Write, CpuTime, ExtraMemory];
     let ephemerals = site.sizes.sessions * site.sizes.ephemerals_per_session;
-    if job.proposes_ahead && ephemerals <= UNCOMMITTED_DELETES_MAX {
+    if job.proposes_ahead && ephemerals / 10 <= UNCOMMITTED_DELETES_MAX {
         quantities.retain(|quantity| *quantity != Write);
     }
     judge(job, site, &quantities, |suspects, measured| {

@@ -16,10 +16,10 @@ use crate::tree::LookupHint;
 use crate::types::{Instant, SessionId, WallMs, Zxid};
 use crate::work;
 
-/// The work of uncommitted expiries is limited to this many turns: about 16 MiB, or 60,000 ephemerals. Further
-/// ends wait for a commit. The work takes about 100 ms, so only a slower commit delays the ends. With more, another
+/// The work of uncommitted expiries is limited to this many turns: about 8 MiB, or 30,000 ephemerals. Further
+/// ends wait for a commit. The work takes 50 to 100 ms, so only a slower commit delays the ends. With more, another
 /// client's write would wait for a lagging follower that much longer.
-const UNCOMMITTED_END_TURNS: usize = 64;
+const UNCOMMITTED_END_TURNS: usize = 32;
 
 /// Ends of sessions that are not committed, oldest first, each with a key of the caller's choice.
 pub struct UncommittedEnds<Key> {

@@ -102,11 +102,7 @@ fn sessions_that_expire_together_end_in_turns_and_wait_for_commits() {
     server.wait_for_expiry();
     assert!(server.deleted() < turn_units(), "{} in one turn", server.deleted());
     server.work();
-    assert!(
-        (12 * turn_units()..20 * turn_units()).contains(&server.deleted()),
-        "{} without a commit",
-        server.deleted()
-    );
+    assert!((6 * turn_units()..10 * turn_units()).contains(&server.deleted()), "{} without a commit", server.deleted());
 
     server.submit(write(server.bystander, 1, create("/between", 0)));
     assert!(has(&server.ordering, "/between"));
