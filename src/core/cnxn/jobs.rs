@@ -22,7 +22,7 @@ use super::wait::Wait;
 use crate::proto::op::OpCode;
 use crate::request::long_read::{ShardState, bytes_per_step};
 use crate::types::CnxnId;
-use crate::work::cost;
+use crate::work::{self, cost};
 
 /// So many jobs of a class take turns, so that one very long job does not delay all others. Further ones wait.
 pub(super) const RUNNING_MAX: usize = 4;
@@ -34,6 +34,8 @@ pub(super) struct JobQueue {
     next_number: u64,
     /// The running job with the next ticket after this one has the next step.
     last_step: Option<JobTicket>,
+    /// The turns until the next `setWatches` may begin.
+    restore_pause_turns: usize,
     #[cfg(feature = "sim")]
     pub(super) suspension: Suspension,
 }
@@ -86,6 +88,19 @@ impl JobQueue {
         }
     }
 
+    /// A `setWatches` has set so many watches in one step, as it must if one of them is persistent. The next one waits
+    /// for as many turns as that work is worth. Otherwise each turn could have such a step, and a small request that
+    /// needs ten turns would wait for ten of them.
+    pub(super) fn pause_restores(&mut self, watches: usize) {
+        let turns = watches * cost::RESTORE_WATCH / work::turn_units();
+        self.restore_pause_turns = self.restore_pause_turns.max(turns);
+    }
+
+    /// A pause ends early if no job waits, because turns are counted only while there is deferred work.
+    fn count_turn(&mut self) {
+        self.restore_pause_turns = if self.is_empty() { 0 } else { self.restore_pause_turns.saturating_sub(1) };
+    }
+
     /// The jobs of a class, in order.
     fn of_class(&self, class: JobClass) -> impl Iterator<Item = (JobTicket, CnxnId)> {
         let tickets = JobTicket { class, number: 0 }..JobTicket { class, number: u64::MAX };
@@ -120,6 +135,7 @@ impl Cnxns {
 
     /// Gives each of the first jobs a step, while the turn lasts.
     pub(super) fn run_jobs(&mut self) {
+        self.flow.jobs.count_turn();
         let mut first: Vec<(JobTicket, CnxnId)> = self.first_jobs().collect();
         let earlier = first.partition_point(|(ticket, _)| Some(*ticket) <= self.flow.jobs.last_step);
         first.rotate_left(earlier);
@@ -133,7 +149,7 @@ impl Cnxns {
             }
             self.flow.jobs.last_step = Some(ticket);
             match self.job_state(id) {
-                JobState::Waiting if !self.flow.output_is_full => self.admit_job(id),
+                JobState::Waiting if self.may_admit(ticket) => self.admit_job(id),
                 JobState::Running if !self.awaits_same_list(ticket, id) => {
                     self.continue_long_reply(id);
                     self.work.spend(cost::SEND);
@@ -153,6 +169,13 @@ impl Cnxns {
 
     fn job_state(&self, id: CnxnId) -> JobState {
         self.slots.get(id).map_or(JobState::Inactive, Cnxn::job_state)
+    }
+
+    /// Whether a waiting job may begin now. After a pause, the oldest one is first.
+    fn may_admit(&self, ticket: JobTicket) -> bool {
+        let is_paused = ticket.class == JobClass::SetWatches && self.flow.jobs.restore_pause_turns > 0;
+        let mut earlier = self.flow.jobs.of_class(ticket.class).take_while(|(other, _)| *other < ticket);
+        !self.flow.output_is_full && !is_paused && earlier.all(|(_, other)| self.job_state(other) != JobState::Waiting)
     }
 
     fn admit_job(&mut self, id: CnxnId) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::close_reason::CloseReason;
 use super::long_reply::{Content, ListReply, LongReply, listed_at_once_max};
 use super::read_samples::ReadSample;
-use super::state::{Cnxn, Pending};
+use super::state::{Cnxn, JobClass, Pending};
 use super::{Cnxns, Counters, Recorder, large_replies, long_work, namespaces};
 use crate::proto::ErrorCode;
 use crate::proto::client::{Id, ReplyHeader};
@@ -16,7 +16,7 @@ use crate::request::recent_changes::HistoryLost;
 use crate::request::set_watches::LongRestore;
 use crate::request::{read, reply};
 use crate::tree::Tree;
-use crate::tree::watch::Slot;
+use crate::tree::watch::{Slot, WatchUnit};
 use crate::types::{Instant, Zxid};
 use crate::work::{self, Job, WorkBudget};
 
@@ -88,8 +88,13 @@ impl Cnxns {
         let rules = &settings.rules;
         let request_bytes_max =
             (cnxn.dialect == Dialect::Keeper).then_some(Dialect::Keeper.frame_bytes_max(settings.frame_bytes_max));
+        let restores_from = (JobClass::of(op) == JobClass::SetWatches).then(|| watches.added(WatchUnit::Count));
         let reader = read::Reader { tree, watches, lists, recent, slot, ids, rules, request_bytes_max, exceeded: None };
-        match begin_reply(now, cnxn, reader, request, settings.watch_replay, counters) {
+        let rest = begin_reply(now, cnxn, reader, request, settings.watch_replay, counters);
+        if let Some(from) = restores_from {
+            self.flow.jobs.pause_restores(watches.added(WatchUnit::Count) - from);
+        }
+        match rest {
             Ok(None) => {}
             Ok(Some(content)) => {
                 let subject = if cnxn.dialect == Dialect::Keeper {

@@ -72,6 +72,33 @@ fn a_few_jobs_run_at_a_time_and_they_finish_in_the_order_of_arrival() {
 }
 
 #[test]
+fn turns_without_a_restore_follow_one_that_sets_many_persistent_watches() {
+    const TURNS: usize = 8;
+    let mut world = World::new(Settings::default());
+    let herd = clients(&mut world, 3 * RUNNING_MAX);
+    // A persistent watch counts for the data and for the children.
+    let watches = TURNS * work::turn_units() / work::cost::RESTORE_WATCH;
+    let paths: Vec<String> = (0..watches / 2).map(|number| format!("/setting-{number:08}")).collect();
+    let seen = world.cnxns.tree().zxid();
+    for id in &herd {
+        world.request(*id, -8, OpCode::SetWatches2, |body| {
+            body.put_long(seen.0);
+            for list in [&[], &[], &[], &paths[..], &[]] {
+                body.put_vector(list, |out, path| out.put_string(path));
+            }
+        });
+    }
+    let mut turns = Vec::new();
+    for turn in 0..2 * TURNS * herd.len() {
+        take_turn(&mut world);
+        turns.resize(world.cnxns.watches.count() / watches, turn);
+    }
+    assert_eq!(turns.len(), herd.len());
+    assert!(turns.windows(2).all(|pair| (TURNS..TURNS + 3).contains(&(pair[1] - pair[0]))), "{turns:?}");
+    assert_eq!(order_of_replies(&mut world, &herd, herd.len()).len(), herd.len());
+}
+
+#[test]
 fn all_requests_that_restore_a_client_keep_one_place_and_show_no_new_zxid() {
     let mut world = World::new(Settings::default());
     let old = clients(&mut world, 5 * RUNNING_MAX);
