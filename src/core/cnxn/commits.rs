@@ -10,7 +10,7 @@ use crate::proto::op::OpCode;
 use crate::request::messages::OrderingReply;
 use crate::request::results::{CommitBatch, Committed, Results, SessionChange};
 use crate::tree::watch::Slot;
-use crate::tree::{Change, Changes, Tree};
+use crate::tree::{ChangesIter, Tree};
 use crate::types::{CnxnId, Instant, Zxid};
 use crate::work::{Job, cost};
 
@@ -154,26 +154,25 @@ impl Cnxns {
 
     /// Sends the events and the replies of writes.
     fn deliver_results(&mut self, now: Instant, results: &Results, replied: &mut ReplyCounts) {
-        let mut watched = results.changes.iter().peekable();
-        let mut audited = results.changes.iter().peekable();
+        let mut watched = results.changes.iter();
+        let mut audited = results.changes.iter();
         for commit in results.iter() {
             if let Some(audit) = &mut self.recorder.audit {
                 audit.committed(&commit, commit.changes(&mut audited));
             }
-            self.commit(now, &commit, commit.changes(&mut watched), &results.changes, replied);
+            self.commit(now, &commit, &mut watched, replied);
         }
         replied.count(&mut self.counters);
         self.recorder.reads.failures.note(&results.failures, self.settings.shard);
         self.recorder.journal.replied(results, &self.tree);
     }
 
-    /// Sends the events of a commit, then its reply. `changes` are its part of `batch`.
-    fn commit<'a>(
+    /// Sends the events of a commit, then its reply. `changes` are those of the batch that nobody has taken yet.
+    fn commit(
         &mut self,
         now: Instant,
         commit: &Committed<'_>,
-        changes: impl Iterator<Item = Change<'a>>,
-        batch: &Changes,
+        changes: &mut ChangesIter<'_>,
         replied: &mut ReplyCounts,
     ) {
         let mut own = commit.to.filter(|(cnxn, _)| cnxn.shard == self.settings.shard);
@@ -199,8 +198,9 @@ impl Cnxns {
             self.reply(now, cnxn, xid, commit, replied);
         }
         if !self.watches.is_empty() {
+            let changes = commit.changes(changes);
             match commit.session {
-                SessionChange::Closed(..) => self.fire_deletions(changes, batch.count_of(commit.zxid)),
+                SessionChange::Closed(..) => self.fire_deletions(changes),
                 _ => {
                     for change in changes {
                         self.fire(change);

@@ -16,7 +16,7 @@ use crate::proto::client::{AclList, EventType, encode_event, perms};
 use crate::proto::frame;
 use crate::request::recent_changes::Replay;
 use crate::tree::watch::{Recipients, SiblingFilter, Slot};
-use crate::tree::{Change, acl};
+use crate::tree::{Change, ChangesIter, acl};
 use crate::types::CnxnId;
 use crate::work::{self, cost};
 
@@ -185,14 +185,12 @@ impl Cnxns {
         }
     }
 
-    /// Sends the events for the `count` ephemerals of a session, which may be very many.
+    /// Sends the events for the ephemerals of a session, which may be very many.
     #[cold]
-    pub(super) fn fire_deletions<'a>(&mut self, changes: impl Iterator<Item = Change<'a>>, count: usize) {
-        let mut filter = SiblingFilter::new(&self.watches, count);
-        for change in changes {
-            if filter.passes(&self.watches, change.path) {
-                self.fire(change);
-            }
+    pub(super) fn fire_deletions(&mut self, changes: ChangesIter<'_>) {
+        let mut filter = SiblingFilter::new(&self.watches, changes);
+        while let Some(change) = filter.next(&self.watches) {
+            self.fire(change);
         }
     }
 

@@ -17,7 +17,7 @@ use super::{CloseReason, Cnxns};
 use crate::proto::client::Id;
 use crate::proto::op::OpCode;
 use crate::request::results::{EndedBy, JOURNAL_SHARD, Results, SessionChange};
-use crate::tree::{Change, ChangeKind, Tree};
+use crate::tree::{ChangeKind, ChangesIter, Tree};
 use crate::types::{CnxnId, Instant, SessionId, Zxid};
 
 /// A flush, a stall, or a client that does not read, is recorded if it takes this long.
@@ -272,33 +272,33 @@ impl Cnxns {
         let mut changes = results.changes.iter();
         for run in results.runs() {
             let own = run.cnxn.filter(|id| id.shard == self.settings.shard);
-            let mut of_run = std::iter::from_fn(|| changes.next_through(run.last));
+            let mut of_run = changes.take_through(run.last);
             if let SessionChange::Closed(session, by) = *run.session {
-                self.journal_end(now, (session, by), (run.last, own.is_some()), &mut of_run);
+                self.journal_end(now, (session, by), (run.last, own.is_some()), of_run);
             } else if let Some(id) = own
                 && let Some(first) = of_run.find(|change| change.kind == ChangeKind::Deleted)
                 && let Some(deletes) = pending_deletes(&mut self.recorder.journal.deletes, now, id, self.slots.get(id))
             {
-                deletes.add_run(now, &self.tree, first, &mut changes, run.last);
+                deletes.add_run(now, &self.tree, first, of_run);
             }
-            while changes.next_through(run.last).is_some() {}
         }
     }
 
     /// Every server records an expiry and lost ephemerals. Only the client's server records other ends.
-    fn journal_end<'a>(
+    fn journal_end(
         &mut self,
         now: Instant,
         (session, by): (SessionId, EndedBy),
         (zxid, is_requested_here): (Zxid, bool),
-        changes: impl Iterator<Item = Change<'a>>,
+        changes: ChangesIter<'_>,
     ) {
         let cnxn = self.slots.of_session(session);
         let is_own = cnxn.is_some() || is_requested_here;
-        let mut changes = changes.filter(|change| change.kind == ChangeKind::Deleted).peekable();
-        if !is_own
-            && (usize::from(self.settings.shard) != JOURNAL_SHARD || by == EndedBy::Client && changes.peek().is_none())
-        {
+        if !is_own && usize::from(self.settings.shard) != JOURNAL_SHARD {
+            return;
+        }
+        let count = changes.count_deletes() as u64;
+        if !is_own && by == EndedBy::Client && count == 0 {
             return;
         }
         let journal = &mut self.recorder.journal;
@@ -306,9 +306,8 @@ impl Cnxns {
             journal.flush_deletes(cnxn.id);
         }
         let room = EPHEMERALS_MAX.min(EVENTS_PER_TICK_MAX.saturating_sub(journal.weight + 1));
-        let ephemerals: Vec<_> =
-            changes.by_ref().take(room).map(|change| ZnodeRecord::of(&self.tree, &change)).collect();
-        let count = (ephemerals.len() + changes.count()) as u64;
+        let deletes = changes.filter(|change| change.kind == ChangeKind::Deleted);
+        let ephemerals: Vec<_> = deletes.take(room).map(|change| ZnodeRecord::of(&self.tree, &change)).collect();
         journal.weight += ephemerals.len();
         let kind = ClientEventKind::Ended { by, zxid, ephemerals, count };
         journal.push(now, session, cnxn.map(ClientInfo::of), kind);

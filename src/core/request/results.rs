@@ -3,12 +3,10 @@
 //! The results of a batch share a few lists: a short record for each write, the encoded replies, and the changes for
 //! watches. So a write needs no allocation of its own, and a client shard reads only what it needs.
 
-use std::iter::Peekable;
-
 use super::failures::FailedWrite;
 use super::reply::{self, Reply};
 use crate::proto::ErrorCode;
-use crate::tree::{Change, Changes, Outcome, Tree};
+use crate::tree::{Changes, ChangesIter, Outcome, Tree};
 use crate::types::{CnxnId, SessionId, WallMs, Zxid};
 
 /// Most results whose memory is kept for the next batch.
@@ -125,14 +123,10 @@ pub struct ResultRun<'a> {
 }
 
 impl Committed<'_> {
-    /// Takes its changes from those of all results. Only if they are looked at, it passes over earlier ones.
-    pub fn changes<'a>(
-        &self,
-        all: &mut Peekable<impl Iterator<Item = Change<'a>>>,
-    ) -> impl Iterator<Item = Change<'a>> {
-        let Committed { zxid, is_transaction, .. } = *self;
-        let until_here = std::iter::from_fn(move || all.next_if(|change| change.zxid <= zxid));
-        until_here.filter(move |change| change.zxid == zxid && is_transaction)
+    /// Takes its changes from those of all results, and passes over earlier ones.
+    #[inline]
+    pub fn changes<'a>(&self, all: &mut ChangesIter<'a>) -> ChangesIter<'a> {
+        if self.is_transaction { all.take_of(self.zxid) } else { ChangesIter::default() }
     }
 }
 

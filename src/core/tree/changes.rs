@@ -3,6 +3,7 @@
 //! Every write makes a change, and most trigger no watch. So a list keeps its paths in one string, and adding to it
 //! allocates nothing.
 
+use super::path;
 use crate::proto::client::AclList;
 use crate::types::Zxid;
 
@@ -114,11 +115,6 @@ impl Changes {
         self.entries.partition_point(|entry| entry.zxid <= last)
     }
 
-    /// Number of changes of this transaction.
-    pub fn count_of(&self, zxid: Zxid) -> usize {
-        self.count_through(zxid) - self.entries.partition_point(|entry| entry.zxid < zxid)
-    }
-
     /// Removes the changes of this transaction and of later ones, and returns them.
     pub fn split_off(&mut self, first: Zxid) -> Changes {
         let entries = self.entries.split_off(self.entries.partition_point(|entry| entry.zxid < first));
@@ -141,7 +137,9 @@ impl Changes {
 }
 
 /// The remaining changes of a list.
-#[derive(Clone)]
+///
+/// One transaction can have a million changes. The methods that take or skip many are much cheaper than looking at each.
+#[derive(Clone, Default)]
 pub struct ChangesIter<'a> {
     entries: &'a [ChangeEntry],
     paths: &'a str,
@@ -149,34 +147,61 @@ pub struct ChangesIter<'a> {
 }
 
 impl<'a> ChangesIter<'a> {
-    /// The next change, unless it is of a transaction after `last`.
+    /// Takes the changes of the transactions through `last`.
     #[inline]
-    pub fn next_through(&mut self, last: Zxid) -> Option<Change<'a>> {
-        self.entries.first().filter(|entry| entry.zxid <= last).and_then(|_| self.next())
+    pub fn take_through(&mut self, last: Zxid) -> ChangesIter<'a> {
+        if self.entries.last().is_none_or(|entry| entry.zxid <= last) {
+            return std::mem::take(self);
+        }
+        self.take_first(|entry, _| entry.zxid <= last)
     }
 
-    /// Skips the next changes while they are deletes below this znode, of transactions through `last`. Returns their
-    /// number, and the last one's transaction. It is much cheaper than looking at each change.
-    pub fn skip_deletes_below(&mut self, ancestor: &str, last: Zxid) -> Option<(u64, Zxid)> {
+    /// Takes the changes of one transaction, and skips earlier ones.
+    #[inline]
+    pub fn take_of(&mut self, zxid: Zxid) -> ChangesIter<'a> {
+        self.take_first(|entry, _| entry.zxid < zxid);
+        self.take_through(zxid)
+    }
+
+    /// Skips the next changes while they are deletes below this znode. Returns their number, and the last one's
+    /// transaction.
+    pub fn skip_deletes_below(&mut self, ancestor: &str) -> Option<(u64, Zxid)> {
         let prefix = if ancestor == "/" { &[] } else { ancestor.as_bytes() };
-        let paths = self.paths.as_bytes();
-        let mut at = 0;
-        let mut guarded = 0;
+        let is_below = |path: &[u8]| matches!(path.strip_prefix(prefix), Some([b'/', ..]));
+        let skipped = self.take_first(|entry, path| entry.kind == ChangeKind::Deleted && is_below(path));
+        skipped.entries.last().map(|entry| (skipped.entries.len() as u64, entry.zxid))
+    }
+
+    /// Skips the next changes while they are of children of this znode.
+    pub fn skip_children_of(&mut self, parent: &str) {
+        let prefix = if parent == "/" { &[] } else { parent.as_bytes() };
+        self.take_first(|_, path| path::last_slash(path) == Some(prefix.len()) && path.starts_with(prefix));
+    }
+
+    pub fn count_deletes(&self) -> usize {
+        self.entries.iter().filter(|entry| entry.kind == ChangeKind::Deleted).count()
+    }
+
+    /// Takes the next changes while a condition holds for their entries and paths.
+    #[inline]
+    fn take_first(&mut self, holds: impl Fn(&ChangeEntry, &[u8]) -> bool) -> ChangesIter<'a> {
         let mut count = 0;
+        let mut path_bytes = 0;
+        let mut guarded = 0;
         for entry in self.entries {
-            let is_below = || {
-                entry.path_bytes as usize > prefix.len() && matches!(paths[at..].strip_prefix(prefix), Some([b'/', ..]))
-            };
-            if entry.zxid > last || entry.kind != ChangeKind::Deleted || !is_below() {
+            let end = path_bytes + entry.path_bytes as usize;
+            if !holds(entry, &self.paths.as_bytes()[path_bytes..end]) {
                 break;
             }
-            at += entry.path_bytes as usize;
-            guarded += usize::from(entry.is_guarded);
             count += 1;
+            path_bytes = end;
+            guarded += usize::from(entry.is_guarded);
         }
-        let (skipped, entries) = self.entries.split_at(count);
-        *self = ChangesIter { entries, paths: &self.paths[at..], acls: &self.acls[guarded..] };
-        skipped.last().map(|entry| (count as u64, entry.zxid))
+        let (entries, later_entries) = self.entries.split_at(count);
+        let (paths, later_paths) = self.paths.split_at(path_bytes);
+        let (acls, later_acls) = self.acls.split_at(guarded);
+        *self = ChangesIter { entries: later_entries, paths: later_paths, acls: later_acls };
+        ChangesIter { entries, paths, acls }
     }
 }
 
@@ -195,34 +220,73 @@ impl<'a> Iterator for ChangesIter<'a> {
             None => open,
         })
     }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.entries.len(), Some(self.entries.len()))
+    }
 }
+
+impl ExactSizeIterator for ChangesIter<'_> {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn list_of<'a>(all: impl IntoIterator<Item = Change<'a>>) -> Changes {
+        let mut changes = Changes::default();
+        all.into_iter().for_each(|change| changes.push(change));
+        changes
+    }
+
+    fn deleted(zxid: i64, path: &str) -> Change<'_> {
+        Change::open(Zxid(zxid), ChangeKind::Deleted, path)
+    }
+
     #[test]
-    fn skipping_deletes_stops_at_another_znode_kind_or_transaction() {
+    fn skipping_deletes_stops_at_another_znode_or_kind() {
         let guarded = AclList::read_only();
-        let deleted = |zxid, path| Change::open(Zxid(zxid), ChangeKind::Deleted, path);
-        let stoppers = [
-            deleted(3, "/ab/c"),
-            deleted(3, "/a"),
-            deleted(4, "/a/c"),
-            Change::open(Zxid(3), ChangeKind::Created, "/a/c"),
-        ];
-        for stopper in stoppers {
+        for stopper in [deleted(3, "/ab/c"), deleted(3, "/a"), Change::open(Zxid(3), ChangeKind::Created, "/a/c")] {
             let stopper = Change { parent_acl: &guarded, ..stopper };
-            let mut changes = Changes::default();
-            let skipped = [Change { acl: &guarded, ..deleted(1, "/a/b/c") }, deleted(2, "/a/b")];
-            for change in skipped.into_iter().chain([stopper, deleted(4, "/z")]) {
-                changes.push(change);
-            }
+            let first = Change { acl: &guarded, ..deleted(1, "/a/b/c") };
+            let changes = list_of([first, deleted(2, "/a/b"), stopper, deleted(4, "/z")]);
             let mut rest = changes.iter();
-            assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), Some((2, Zxid(2))));
-            assert_eq!(rest.skip_deletes_below("/a", Zxid(3)), None);
+            assert_eq!(rest.skip_deletes_below("/a"), Some((2, Zxid(2))));
+            assert_eq!(rest.skip_deletes_below("/a"), None);
             assert_eq!(rest.next(), Some(stopper));
         }
+    }
+
+    #[test]
+    fn skipping_children_stops_at_any_other_znode() {
+        let cases =
+            [("/a", "/a/1", ["/a", "/a/1/x", "/ab/1", "/b/1"]), ("/", "/1", ["/1/x", "/a/1", "/a/b/c", "/ab/1"])];
+        for (parent, child, stoppers) in cases {
+            for stopper in stoppers {
+                let changes = list_of([child, child, stopper, child].map(|path| deleted(1, path)));
+                let mut rest = changes.iter();
+                rest.skip_children_of(parent);
+                assert_eq!(rest.map(|change| change.path).collect::<Vec<_>>(), [stopper, child]);
+            }
+        }
+    }
+
+    #[test]
+    fn the_changes_of_a_transaction_are_taken_with_their_paths_and_acls() {
+        let guarded = AclList::read_only();
+        let all = [
+            Change { acl: &guarded, ..deleted(1, "/skipped") },
+            Change::open(Zxid(3), ChangeKind::Data, "/\u{e4}"),
+            Change { parent_acl: &guarded, ..deleted(3, "/b/c") },
+            Change { acl: &guarded, ..deleted(5, "/last") },
+        ];
+        let changes = list_of(all);
+        let mut rest = changes.iter();
+        let taken = rest.take_of(Zxid(3));
+        assert_eq!(taken.count_deletes(), 1);
+        assert_eq!(taken.collect::<Vec<_>>(), all[1..3]);
+        assert_eq!(rest.take_of(Zxid(4)).len(), 0);
+        assert_eq!(rest.take_of(Zxid(5)).collect::<Vec<_>>(), all[3..]);
+        assert_eq!(rest.next(), None);
     }
 
     #[test]

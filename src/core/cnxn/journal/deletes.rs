@@ -61,15 +61,8 @@ impl ZnodeRecord {
 }
 
 impl Deletes {
-    /// Adds the delete `first`, and takes the changes through transaction `last` from `later` to add their deletes.
-    pub(super) fn add_run<'a>(
-        &mut self,
-        now: Instant,
-        before: &Tree,
-        first: Change<'a>,
-        later: &mut ChangesIter<'a>,
-        last: Zxid,
-    ) {
+    /// Adds the delete `first`, and the deletes among the `later` changes.
+    pub(super) fn add_run<'a>(&mut self, now: Instant, before: &Tree, first: Change<'a>, mut later: ChangesIter<'a>) {
         let mut next = Some(first);
         while let Some(change) = next {
             let covers = |sum: &&mut Deletion| {
@@ -77,14 +70,14 @@ impl Deletes {
             };
             match self.0.iter_mut().find(covers) {
                 Some(sum) => {
-                    let (more, zxid) = later.skip_deletes_below(&sum.znode.path, last).unwrap_or((0, change.zxid));
+                    let (more, zxid) = later.skip_deletes_below(&sum.znode.path).unwrap_or((0, change.zxid));
                     sum.count = sum.count + 1 + more;
                     sum.at = now;
                     sum.zxid = zxid;
                 }
                 None => self.add_record(now, before, &change),
             }
-            next = std::iter::from_fn(|| later.next_through(last)).find(|change| change.kind == ChangeKind::Deleted);
+            next = later.find(|change| change.kind == ChangeKind::Deleted);
         }
     }
 
@@ -164,7 +157,7 @@ mod tests {
         }
         let mut later = changes.iter();
         while let Some(first) = later.next() {
-            deletes.add_run(Instant(1), tree.tree(), first, &mut later, Zxid(first.zxid.0 + 15));
+            deletes.add_run(Instant(1), tree.tree(), first, later.take_through(Zxid(first.zxid.0 + 15)));
         }
         let found: Vec<_> = deletes.0.iter().map(|it| (it.znode.path.as_str(), it.is_below, it.count)).collect();
         assert_eq!(found, expected);

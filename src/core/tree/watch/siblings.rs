@@ -4,37 +4,48 @@
 use std::collections::BTreeSet;
 
 use super::{Watches, path};
+use crate::tree::{Change, ChangesIter};
 
 /// To collect the parents of so many watched paths costs about as much as the lookups for one change.
 const PATHS_PER_CHANGE: usize = 4;
 
 /// Filters the changes of one transaction. No watch may be added meanwhile.
-pub struct SiblingFilter {
+pub struct SiblingFilter<'a> {
+    changes: ChangesIter<'a>,
     /// Whether the transaction has enough changes to pay for `watched_parents`. Otherwise all pass.
     is_active: bool,
     /// The parents of all watched paths.
     watched_parents: Option<BTreeSet<Box<str>>>,
     /// Of the last change.
-    parent: String,
+    parent: &'a str,
     /// Whether a watch may cover more children of `parent`. Unknown until its first child has used up one-shot watches.
     is_watched: Option<bool>,
 }
 
-impl SiblingFilter {
-    pub fn new(watches: &Watches, changes: usize) -> SiblingFilter {
-        let is_active = changes * PATHS_PER_CHANGE >= watches.data.entries.len() + watches.child.entries.len();
-        SiblingFilter { is_active, watched_parents: None, parent: String::new(), is_watched: None }
+impl<'a> SiblingFilter<'a> {
+    pub fn new(watches: &Watches, changes: ChangesIter<'a>) -> SiblingFilter<'a> {
+        let is_active = changes.len() * PATHS_PER_CHANGE >= watches.data.entries.len() + watches.child.entries.len();
+        SiblingFilter { changes, is_active, watched_parents: None, parent: "", is_watched: None }
     }
 
-    /// Whether the next creation or deletion may trigger a watch. If so, the caller must trigger it before the next
-    /// call.
-    pub fn passes(&mut self, watches: &Watches, path: &str) -> bool {
+    /// The next change that may trigger a watch. The caller must trigger it before the next call.
+    pub fn next(&mut self, watches: &Watches) -> Option<Change<'a>> {
+        loop {
+            let change = self.changes.next()?;
+            if self.passes(watches, change.path) {
+                return Some(change);
+            }
+            self.changes.skip_children_of(self.parent);
+        }
+    }
+
+    fn passes(&mut self, watches: &Watches, path: &'a str) -> bool {
         if !self.is_active {
             return true;
         }
         let Some((parent, _)) = path::split(path) else { return true };
         if parent != self.parent {
-            parent.clone_into(&mut self.parent);
+            self.parent = parent;
             self.is_watched = None;
             return true;
         }
@@ -66,24 +77,30 @@ fn watched_parents(watches: &Watches) -> BTreeSet<Box<str>> {
 mod tests {
     use super::*;
     use crate::random::SplitMix64;
-    use crate::tree::{Change, ChangeKind};
+    use crate::tree::{ChangeKind, Changes};
     use crate::types::Zxid;
 
     const PARENTS: [&str; 5] = ["", "/a", "/a/b", "/a/b/c", "/ab"];
     const SIBLINGS: u64 = 40;
 
+    fn deletes_of(paths: impl Iterator<Item = String>) -> Changes {
+        let mut changes = Changes::default();
+        paths.for_each(|path| changes.push(Change::open(Zxid(1), ChangeKind::Deleted, &path)));
+        changes
+    }
+
     /// Deletes all children of all parents. Returns the events, and the number of lookups.
     fn delete_all(mut watches: Watches, is_filtered: bool) -> (Vec<String>, usize) {
-        let mut filter = SiblingFilter::new(&watches, PARENTS.len() * SIBLINGS as usize);
+        let changes = deletes_of(PARENTS.iter().flat_map(|parent| (0..SIBLINGS).map(move |n| format!("{parent}/{n}"))));
+        let mut filter = SiblingFilter::new(&watches, changes.iter());
+        let mut all = changes.iter();
         let mut events = Vec::new();
         let mut lookups = 0;
-        for path in PARENTS.iter().flat_map(|parent| (0..SIBLINGS).map(move |n| format!("{parent}/{n}"))) {
-            if !is_filtered || filter.passes(&watches, &path) {
-                lookups += 1;
-                watches.trigger(Change::open(Zxid(1), ChangeKind::Deleted, &path), |slots, kind, path, _| {
-                    events.push(format!("{:?} {kind:?} {path}", slots.list(0, usize::MAX)));
-                });
-            }
+        while let Some(change) = if is_filtered { filter.next(&watches) } else { all.next() } {
+            lookups += 1;
+            watches.trigger(change, |slots, kind, path, _| {
+                events.push(format!("{:?} {kind:?} {path}", slots.list(0, usize::MAX)));
+            });
         }
         (events, lookups)
     }
@@ -130,8 +147,9 @@ mod tests {
         for number in 0..100 {
             watches.watch_data(&format!("/other/{number}"), 1);
         }
-        let mut filter = SiblingFilter::new(&watches, 3);
-        assert!(["/a/1", "/a/2", "/a/3"].iter().all(|path| filter.passes(&watches, path)));
+        let changes = deletes_of((0..3).map(|number| format!("/a/{number}")));
+        let mut filter = SiblingFilter::new(&watches, changes.iter());
+        assert_eq!(std::iter::from_fn(|| filter.next(&watches)).count(), 3);
         assert!(filter.watched_parents.is_none());
     }
 }
