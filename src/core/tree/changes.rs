@@ -138,7 +138,7 @@ impl Changes {
 
 /// The remaining changes of a list.
 ///
-/// One transaction can have a million changes. The methods that take or skip many are much cheaper than looking at each.
+/// One transaction can have a million changes. To take or skip them together is much cheaper than to look at each.
 #[derive(Clone, Default)]
 pub struct ChangesIter<'a> {
     entries: &'a [ChangeEntry],
@@ -234,7 +234,9 @@ mod tests {
 
     fn list_of<'a>(all: impl IntoIterator<Item = Change<'a>>) -> Changes {
         let mut changes = Changes::default();
-        all.into_iter().for_each(|change| changes.push(change));
+        for change in all {
+            changes.push(change);
+        }
         changes
     }
 

@@ -85,7 +85,9 @@ mod tests {
 
     fn deletes_of(paths: impl Iterator<Item = String>) -> Changes {
         let mut changes = Changes::default();
-        paths.for_each(|path| changes.push(Change::open(Zxid(1), ChangeKind::Deleted, &path)));
+        for path in paths {
+            changes.push(Change::open(Zxid(1), ChangeKind::Deleted, &path));
+        }
         changes
     }
 
