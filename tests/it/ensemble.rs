@@ -291,6 +291,9 @@ fn a_follower_drops_its_tree_before_it_receives_a_snapshot() {
         client.next_reply().ok();
     }
     let snapshots = metric(&ensemble.servers[leader], "snap_count");
+    // The allocator skips a purge while its timer runs one, and then keeps freed pages for some seconds. Without the
+    // timer, the peak depends on the server's own purge alone.
+    ensemble.servers[away].environment.push(("_RJEM_MALLOC_CONF", "dirty_decay_ms:-1".into()));
     ensemble.servers[away].spawn();
     ensemble.wait_for_mode(away, "following", |mode| mode == "follower");
     let (empty, full) = (Server::run("").peak_bytes(), ensemble.servers[away].peak_bytes());
