@@ -622,7 +622,8 @@ impl Leader {
         *acked = zxid.max(*acked);
     }
 
-    /// Sets when the quorum that was told to follow this server must have connected. After that, there is an election.
+    /// Sets when the quorum that was told to follow this server must have connected. Servers that abstain do not
+    /// count. After that, there is an election.
     pub fn expect_quorum_by(&mut self, deadline: Instant) {
         self.alone_until = Some(deadline);
     }
@@ -881,7 +882,7 @@ impl Leader {
         for times in self.ack_times.values_mut() {
             times.turn(now);
         }
-        let is_alone = matches!(self.phase, Phase::Discovery { .. }) && self.alone_until.is_some_and(|at| now > at);
+        let is_alone = self.alone_until.is_some_and(|at| now > at) && self.waits_for_absent_voters();
         if is_alone || (self.phase != Phase::Broadcast && now > self.deadline) {
             out.failed = Some(format!("no quorum in time: {:?}", self.phase));
             return;

@@ -250,6 +250,22 @@ impl Leader {
         }
     }
 
+    /// Whether the epoch can only be established with a server that has not connected.
+    pub(super) fn waits_for_absent_voters(&self) -> bool {
+        match &self.phase {
+            Phase::Discovery { .. } => true,
+            Phase::EpochAcks { acked } => {
+                let silent =
+                    self.learners.values().filter(|it| !matches!(it.stage, HandlerStage::WaitsForHistory { .. }));
+                let mut possible = acked.clone();
+                possible.extend(silent.map(|it| it.sid));
+                possible.insert(self.settings.id);
+                !self.view.contains_quorum(&possible)
+            }
+            _ => false,
+        }
+    }
+
     pub(super) fn end_epoch_acks_with_quorum(
         &mut self,
         now: Instant,
