@@ -10,7 +10,8 @@ set -euo pipefail
 
 . "$(dirname "${BASH_SOURCE[0]}")/../harness/env.sh"
 kernels=$PEERS_DIR/kernels
-boot_seconds_max=900
+# For a guest that hangs. The tests take 8 minutes on two cores, and twice that on a busy machine.
+guest_seconds_max=1400
 filters=${RINGKEEPER_TEST_FILTERS:-host_load:: file_systems::device_with_fua power::one_server_loses corruption:: \
 processes::histories_hold_under_mixed_faults}
 
@@ -50,7 +51,7 @@ for release in "$@"; do
     rm -f "$work/disk"
     truncate --size=8G "$work/disk"
     mkfs.ext4 -q -E lazy_journal_init=1,nodiscard -O uninit_bg "$work/disk"
-    timeout --foreground $boot_seconds_max qemu-system-x86_64 -accel tcg -cpu Nehalem -smp 2 -m 2G -no-reboot -nic none \
+    timeout --foreground $guest_seconds_max qemu-system-x86_64 -accel tcg -cpu Nehalem -smp 2 -m 2G -no-reboot -nic none \
         -display none -serial stdio -kernel "$kernels/$release/vmlinuz" -initrd "$work/initrd.cpio" \
         -append 'console=ttyS0 loglevel=1 panic=-1 mitigations=off' \
         -drive "file=$work/disk,format=raw,if=virtio,cache=unsafe" \
