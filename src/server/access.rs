@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use ringkeeper_core::proto::client::{AclList, Id, perms};
 use ringkeeper_core::tree::{CONFIG, QUOTA, Tree, ZOOKEEPER, Znode, acl};
 use ringkeeper_core::types::Zxid;
+use ringkeeper_storage::journal::AclVersion;
 
 use crate::config::{Config, PortKind};
 
@@ -55,8 +56,16 @@ pub struct PastUse<'a> {
     pub since: Zxid,
     /// Everybody could list the names in so many bytes of the path.
     pub public_bytes: usize,
-    /// By path, the last change of each ACL since then. Without it, each ACL that was ever changed may be newer.
-    pub acl_changes: Option<&'a BTreeMap<String, Zxid>>,
+    pub acls: PastAcls<'a>,
+}
+
+/// Tells which of today's ACLs were already in force when a path was used.
+#[derive(Clone, Copy)]
+pub enum PastAcls<'a> {
+    /// By path, the last change of each ACL since then.
+    Changes(&'a BTreeMap<String, Zxid>),
+    /// At most the ACL of the path's parent is known. Each other one that was ever changed may be newer.
+    Parent(Option<AclVersion>),
 }
 
 /// A name in a path, for which there is no znode.
@@ -223,9 +232,12 @@ impl Access {
             let has_same_acl = |parent: Znode<'_>| {
                 let meta = parent.meta();
                 let is_older = parent_path == "/" || meta.czxid < past.since;
-                let is_unchanged = match past.acl_changes {
-                    Some(changes) => changes.get(parent_path).is_none_or(|changed| *changed <= past.since),
-                    None => meta.aversion == 0,
+                let is_unchanged = match past.acls {
+                    PastAcls::Changes(changes) => changes.get(parent_path).is_none_or(|changed| *changed <= past.since),
+                    PastAcls::Parent(then) => {
+                        let now = AclVersion { czxid: meta.czxid.0, aversion: meta.aversion };
+                        now.aversion == 0 || (end == path.len() && then == Some(now))
+                    }
                 };
                 is_older && is_unchanged
             };
@@ -260,7 +272,7 @@ impl Access {
 impl PastUse<'_> {
     /// Nothing but its time is known.
     pub fn since(zxid: Zxid) -> PastUse<'static> {
-        PastUse { since: zxid, public_bytes: 0, acl_changes: None }
+        PastUse { since: zxid, public_bytes: 0, acls: PastAcls::Parent(None) }
     }
 }
 

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
-pub use self::event::{CUT_MARK, DROPPED_INTERVAL_MS, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
+pub use self::event::{AclVersion, CUT_MARK, DROPPED_INTERVAL_MS, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
 pub use self::filter::{Filter, merge};
 pub use self::gap::{Gap, GapCause};
 use crate::error::StorageError;

@@ -6,7 +6,7 @@ use std::path::Path;
 use ringkeeper_core::types::{Epoch, WallMs, Zxid};
 use ringkeeper_core::zab::guard::Acceptance;
 use ringkeeper_storage::directory::{LOG_DIR, LOG_OWNER, recorded_path};
-use ringkeeper_storage::journal::{self, Filter, TimeSpent};
+use ringkeeper_storage::journal::{self, AclVersion, Filter, TimeSpent};
 use ringkeeper_storage::meta::{accepted_loss, open_segments, restored, serving};
 use ringkeeper_testkit::*;
 
@@ -32,13 +32,15 @@ fn the_golden_records_are_read_and_written_unchanged() {
 }
 
 #[test]
-fn the_golden_heartbeat_and_stages_are_read_and_written_unchanged() {
+fn the_golden_heartbeat_and_events_are_read_and_written_unchanged() {
     let golden = repository().join("tests/golden/records-2");
     let dir = Dir::new();
     assert!(serving::last_ms(&golden).is_some());
     serving::renew(dir.path()).unwrap();
-    let events = journal::read(&golden, &Filter::default(), |_| {}).events;
+    let mut events = journal::read(&golden, &Filter::default(), |_| {}).events;
+    events.sort_by_key(|event| event.time);
     assert_eq!(events[0].spent, Some(TimeSpent { queue: 1, link: 790, flush: 20, quorum: 4, unknown: 3, client: 0 }));
+    assert_eq!(events[1].znodes[0].parent_acl, Some(AclVersion { czxid: 0x1_0000_00b0, aversion: 1 }));
     journal::append(dir.path(), false, &events).unwrap();
     for name in ["serving", "journal"] {
         assert_eq!(fs::read(dir.path().join(name)).unwrap(), fs::read(golden.join(name)).unwrap(), "{name}");

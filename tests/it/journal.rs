@@ -176,6 +176,35 @@ fn events_show_no_name_that_an_acl_hides_and_no_control_character() {
 }
 
 #[test]
+fn the_owner_finds_the_deletes_in_a_subtree_that_was_protected_later() {
+    let (server, admin) = with_console("");
+    let mut client = server.client();
+    client.call(&auth("digest", b"bob:builder")).ok();
+    let own = only_for("bob:builder");
+    let events = |headers: &[&str]| get_json(&admin, "/commands/events", headers).1.to_string();
+    let as_owner = || events(&["Authorization: digest bob:builder"]);
+    for request in [create("/app", None), set_acl("/app", &own), create("/app/jobs", None), delete("/app/jobs", -1)] {
+        client.call(&request).ok();
+    }
+    wait_for("the delete", || as_owner().contains("deleted /app/jobs").then_some(()));
+    assert!(!events(&[]).contains("jobs"));
+
+    // Whoever gets access later does not see the name, not even if a new parent has the same `aversion`.
+    client.call(&set_acl("/app", &AclList::OPEN)).ok();
+    assert!(!events(&[]).contains("jobs"));
+    for request in [delete("/app", -1), create("/app", None), set_acl("/app", &AclList::OPEN)] {
+        client.call(&request).ok();
+    }
+    assert!(!events(&[]).contains("jobs"));
+
+    let dir = Dir::new();
+    let login = dir.write("login", "bob:builder");
+    let asked = shell(&server.address()).args(["events", "--path", "/app/jobs", "--login-file"]).arg(login).output();
+    let said = String::from_utf8(asked.expect("it can be run").stderr).unwrap();
+    assert!(said.contains("or use --dir"), "{said}");
+}
+
+#[test]
 fn events_find_the_admin_server_and_refuse_wrong_options_and_passwords() {
     let run = |server: &Server, options: &[&str]| {
         let output = shell(&server.address()).arg("events").args(options).output().expect("it can be run");

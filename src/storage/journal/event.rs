@@ -122,6 +122,9 @@ pub struct ZnodeEntry {
     pub path: String,
     /// The length of the part of the path whose names everybody could list at that time.
     pub public: usize,
+    /// The ACL that its parent had then, unless that was still its first one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub parent_acl: Option<AclVersion>,
     /// Of an ephemeral: its session, and when it was created.
     #[serde(skip_serializing_if = "is_default")]
     pub owner: Option<String>,
@@ -129,6 +132,13 @@ pub struct ZnodeEntry {
     pub czxid: Option<i64>,
     #[serde(skip_serializing_if = "is_default")]
     pub ctime: Option<i64>,
+}
+
+/// Identifies an ACL of a znode by these fields of its `Stat`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AclVersion {
+    pub czxid: i64,
+    pub aversion: i32,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

@@ -67,8 +67,8 @@ struct Collected {
     missing: Vec<String>,
     /// How many of these only their own machine can reach.
     out_of_reach: usize,
-    /// Whether a login might reveal more events.
-    may_be_hidden: bool,
+    /// How to see events that an ACL may have hidden.
+    hint: &'static str,
 }
 
 pub fn definition() -> clap::Command {
@@ -85,7 +85,7 @@ pub fn events(
     let options: EventsOptions = parse(words)?;
     let chroot = global.chroot()?;
     let filter = options.filter(chroot.as_deref()).map_err(Failure::invalid)?;
-    let Collected { mut found, missing, out_of_reach, may_be_hidden } = if options.dir.is_empty() {
+    let Collected { mut found, missing, out_of_reach, hint } = if options.dir.is_empty() {
         collect_from_members(&Members::find(&options.servers, global, tls)?, &filter)?
     } else {
         Collected { found: read(&options.dir, &filter)?, ..Collected::default() }
@@ -105,7 +105,7 @@ pub fn events(
         out.check()?;
     }
     if events.is_empty() {
-        out.note(no_match_note(&filter, may_be_hidden));
+        out.note(no_match_note(&filter, hint));
     }
     if is_cut {
         out.note(format_args!(
@@ -133,8 +133,7 @@ pub fn events(
     }
 }
 
-fn no_match_note(filter: &Filter, may_be_hidden: bool) -> String {
-    let hint = if may_be_hidden { " If an ACL hides this path, add --login-file FILE." } else { "" };
+fn no_match_note(filter: &Filter, hint: &str) -> String {
     let bound = |word, ms: Option<i64>| ms.map(|ms| format!(" {word} {}", times::zoned(ms))).unwrap_or_default();
     let pattern = filter.path.as_deref().and_then(pattern_note).map(|note| format!(" {note}.")).unwrap_or_default();
     format!("No event matches{}{}.{pattern}{hint}", bound("from", filter.since), bound("until", filter.until))
@@ -150,8 +149,14 @@ fn collect_from_members(members: &Members, filter: &Filter) -> Result<Collected,
     if all.responses.iter().any(|response| response.body["is_user_unknown"] == true) {
         found.warnings.push("The login has no effect: no ACL has its user.".to_owned());
     }
-    let may_be_hidden = filter.path.is_some() && members.connector.login.is_none();
-    Ok(Collected { found, missing: all.all_missing(), out_of_reach: all.out_of_reach.len(), may_be_hidden })
+    let hint = match (&filter.path, &members.connector.login) {
+        (None, _) => "",
+        (Some(_), None) => " If an ACL hides this path, add --login-file FILE.",
+        (Some(_), Some(_)) => {
+            " If an ACL hides this path or has changed, log in as the super user, or use --dir DATADIR."
+        }
+    };
+    Ok(Collected { found, missing: all.all_missing(), out_of_reach: all.out_of_reach.len(), hint })
 }
 
 /// Rewrites an event as a client with this chroot sees it. Returns false if it is only about znodes outside the chroot.

@@ -18,6 +18,8 @@ pub struct ZnodeRecord {
     pub public_bytes: usize,
     /// Before the change. `None` if the znode was created in the same batch.
     pub meta: Option<Meta>,
+    /// The same for its parent.
+    pub parent: Option<Meta>,
 }
 
 #[derive(Debug)]
@@ -41,6 +43,7 @@ impl ZnodeRecord {
         let is_public = |list: &AclList| acl::check(list, perms::READ, &[]).is_ok();
         let mut descent = before.nodes_along(change.path).into_iter();
         let mut znode = descent.next();
+        let mut parent = None;
         let mut end = 0;
         let mut public_bytes = 0;
         for name in change.path.split('/').skip(1) {
@@ -53,10 +56,18 @@ impl ZnodeRecord {
             if is_listed && public_bytes == end {
                 public_bytes = next;
             }
-            znode = if name.is_empty() { znode } else { descent.next() };
+            if !name.is_empty() {
+                parent = znode;
+                znode = descent.next();
+            }
             end = next;
         }
-        ZnodeRecord { path: change.path.to_owned(), public_bytes, meta: znode.map(Znode::meta) }
+        ZnodeRecord {
+            path: change.path.to_owned(),
+            public_bytes,
+            meta: znode.map(Znode::meta),
+            parent: parent.map(Znode::meta),
+        }
     }
 }
 
@@ -106,7 +117,7 @@ impl Deletes {
         let joined: Vec<Deletion> = self.0.extract_if(.., |it| is_within(it.container(), &path)).collect();
         let Some(last) = joined.iter().max_by_key(|it| it.zxid) else { return };
         let public_bytes = joined.iter().map(|it| it.znode.public_bytes).fold(path.len(), usize::min);
-        let znode = ZnodeRecord { path, public_bytes, meta: None };
+        let znode = ZnodeRecord { path, public_bytes, meta: None, parent: None };
         let count = joined.iter().map(|it| it.count).sum();
         self.0.push(Deletion { znode, is_below: true, count, at: last.at, zxid: last.zxid });
     }

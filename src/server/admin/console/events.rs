@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use super::guard::{LoginMatch, Viewer};
 use super::queue::parse_contender;
 use super::{ApiResult, Console, Refusal, json_response, parameter, path_of};
-use crate::access::{Access, PastUse};
+use crate::access::{Access, PastAcls, PastUse};
 use crate::admin::commands::object;
 use crate::admin::http::{HttpRequest as Request, HttpResponse};
 use crate::monitoring::words::environment;
@@ -105,8 +105,8 @@ impl Console {
     fn find(&self, viewer: &Viewer, tree: &Tree, filter: &Filter) -> Found {
         self.telemetry.journal.find(filter, |event| {
             for znode in &mut event.znodes {
-                let past =
-                    PastUse { since: Zxid(event.zxid.unwrap_or(0)), public_bytes: znode.public, acl_changes: None };
+                let acls = PastAcls::Parent(znode.parent_acl.take());
+                let past = PastUse { since: Zxid(event.zxid.unwrap_or(0)), public_bytes: znode.public, acls };
                 let path = viewer.visible_in_past(tree, &znode.path, past);
                 if path != znode.path {
                     *znode = ZnodeEntry { path, ..ZnodeEntry::default() };

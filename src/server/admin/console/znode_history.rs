@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::guard::Viewer;
 use super::{ApiResult, Console, Refusal, path_of};
-use crate::access::PastUse;
+use crate::access::{PastAcls, PastUse};
 use crate::admin::commands::object;
 use crate::admin::http::HttpRequest as Request;
 use crate::telemetry::activity::{CHECK, SET_ACL, Write, is_below, read_transaction};
@@ -78,9 +78,8 @@ impl Console {
             found.extend(of_file.into_iter().rev());
         }
         found.truncate(FOUND_MAX);
-        let visible = |path: &str, since| {
-            viewer.visible_in_past(&tree, path, PastUse { since, public_bytes: 0, acl_changes: Some(&acl_changes) })
-        };
+        let acls = PastAcls::Changes(&acl_changes);
+        let visible = |path: &str, since| viewer.visible_in_past(&tree, path, PastUse { since, public_bytes: 0, acls });
         // Otherwise the response would confirm a name that an ACL has hidden.
         found.retain(|write: &Write| visible(path, write.zxid) == path);
         let shown = |write: &Write| {

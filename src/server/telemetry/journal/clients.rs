@@ -9,7 +9,7 @@ use ringkeeper_core::cnxn::journal::{ClientEvent, ClientEventKind, ZnodeRecord};
 use ringkeeper_core::proto::client::Id;
 use ringkeeper_core::request::results::EndedBy;
 use ringkeeper_core::tree::{ExtendedTypes, OwnerKind};
-use ringkeeper_storage::journal::{CUT_MARK, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
+use ringkeeper_storage::journal::{AclVersion, CUT_MARK, Event, Kind, PATH_BYTES_MAX, TimeSpent, ZnodeEntry};
 
 /// Sessions whose clients are remembered. Beyond that, the lowest ids are forgotten.
 const CLIENTS_MAX: usize = 20_000;
@@ -165,14 +165,17 @@ pub fn event(zero: i64, noted: &ClientEvent) -> Event {
 }
 
 fn entries<'a>(records: impl IntoIterator<Item = &'a ZnodeRecord>) -> Vec<ZnodeEntry> {
-    let entry = |ZnodeRecord { path, public_bytes, meta }: &ZnodeRecord| {
+    let entry = |ZnodeRecord { path, public_bytes, meta, parent }: &ZnodeRecord| {
         let owned = meta.and_then(|meta| match meta.owner.kind(ExtendedTypes::On) {
             OwnerKind::Session(session) => Some((session, meta)),
             _ => None,
         });
+        // A path that is cut may end at another parent.
+        let parent = parent.filter(|parent| parent.aversion != 0 && path.len() <= PATH_BYTES_MAX);
         ZnodeEntry {
             path: cut(path),
             public: if *public_bytes == path.len() { cut(path).len() } else { *public_bytes },
+            parent_acl: parent.map(|parent| AclVersion { czxid: parent.czxid.0, aversion: parent.aversion }),
             owner: owned.map(|(session, _)| session.to_string()),
             czxid: owned.map(|(_, meta)| meta.czxid.0),
             ctime: owned.map(|(_, meta)| meta.ctime.0),
