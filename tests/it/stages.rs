@@ -2,7 +2,7 @@
 //! delay.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringkeeper_core::cnxn::auth::digest_id;
 use ringkeeper_core::proto::client::{Acl, AclList, Id, perms};
@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 
 use super::shell::{done, json_of};
 
-const PAUSE: Duration = Duration::from_millis(60);
+const PAUSE_MIN: Duration = Duration::from_millis(60);
+const PAUSE_MAX: Duration = Duration::from_secs(4);
 
 fn latency(server: &Server) -> Value {
     let (report, code) = json_of(&server.address(), &["latency"]);
@@ -35,12 +36,16 @@ fn a_slow_link_is_named_by_every_member_and_in_events() {
 
     let mut client = ensemble.servers[2].client();
     client.call(&create("/far", None)).ok();
+    let mut pause = PAUSE_MIN;
     let mut write_slowly = || {
         let paused = proxy.pause();
         client.send(&set("/far", None));
-        thread::sleep(PAUSE);
+        thread::sleep(pause);
         drop(paused);
+        let resumed = Instant::now();
         client.next_reply().ok();
+        // The link must be the longest stage also on a busy disk.
+        pause = (2 * resumed.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
     };
     for server in &ensemble.servers {
         wait_for("the link as the cause", || {
