@@ -175,9 +175,9 @@ fn without_the_setting_a_lone_server_serves_no_clients() {
     let mut ensemble = Ensemble::run(2, 0, "");
     let address = ensemble.servers[0].address();
     ensemble.servers[1].kill();
-    wait_for("the other to be missed", || ensemble.servers[0].printed().contains("Shutdown").then_some(()));
+    let refusal = "This ZooKeeper instance is not currently serving requests\n";
+    wait_for("the server to stop serving", || (try_ask(&address, "srvr")? == refusal).then_some(()));
     // That it stays so is tested in virtual time, in `src/server/shard/ordering/engine.rs`.
-    assert_eq!(ask(&address, "srvr"), "This ZooKeeper instance is not currently serving requests\n");
     assert_eq!(shake_hands(&address, &read_only(new_session(6000))), None);
 }
 
