@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::net::TcpListener;
 use std::thread;
+use std::time::Duration;
 
 use ringkeeper_testkit::*;
 
@@ -10,12 +11,15 @@ use crate::tools::{Said, run};
 
 /// A port that closes each connection, until the test ends. Without reading the request, that is usually a reset.
 fn closing_port(reads: bool) -> String {
+    // As over a network, the close is too late for an attempt that begins at the end of a tool's time.
+    const ROUND_TRIP: Duration = Duration::from_millis(20);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let mut request = [0; 4096];
             drop(if reads { stream.read(&mut request) } else { stream.peek(&mut request) });
+            thread::sleep(ROUND_TRIP);
         }
     });
     address
@@ -40,7 +44,7 @@ fn tools_name_the_limit_after_a_close_and_after_a_reset() {
             ("ringkeeper-cli", &["-server", &address, "--ca", &ca, "ls", "/"]),
             ("ringkeeper-cli", &["-server", &address, "status"]),
             ("ringkeeper-cli", &["-server", &address, "compare", &address, &address]),
-            ("ringkeeper-latency", &["--servers", &address, "--session-timeout", "200"]),
+            ("ringkeeper-latency", &["--servers", &address, "--session-timeout", "3000"]),
             ("ringkeeper", &["status", &config]),
         ] {
             let Said { code, out, err } = tool(program, words);

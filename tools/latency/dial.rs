@@ -98,7 +98,7 @@ pub struct DialError {
     /// The names of all servers that were tried.
     servers: String,
     why: DialFailure,
-    /// The error of the last dial.
+    /// The error of the last dial that the time limit did not cut short, if there is one.
     last: io::Error,
 }
 
@@ -197,6 +197,7 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
     let mut sessions: Vec<Option<Session>> = (0..count).map(|_| None).collect();
     let mut answer_wait = ANSWER_WAIT;
     let mut failed_rounds = 0;
+    let mut previous_error = None;
     let mut progress = Instant::now();
     let addresses = servers.iter().map(|server| server.addresses.len()).max().unwrap_or(1);
     let mut is_any_listening = servers.iter().any(|server| server.answered.get().is_some());
@@ -249,9 +250,12 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
             DialFailure::Silent(limit)
         };
         if !matches!(why, DialFailure::Silent(_)) || progress.elapsed() >= limit {
+            // The limit may have left the last dial no time, so its timeout says nothing about the server.
+            let last = previous_error.filter(|_| last.kind() == io::ErrorKind::WouldBlock).unwrap_or(last);
             let names: Vec<&str> = servers.iter().map(|server| server.name.as_str()).collect();
             return Err(DialError { servers: names.join(", "), why, last });
         }
+        previous_error = Some(last);
         thread::sleep(REDIAL_PAUSE);
         answer_wait = (answer_wait * 2).min(ANSWER_WAIT_MAX);
     }
