@@ -98,7 +98,7 @@ pub struct DialError {
     /// The names of all servers that were tried.
     servers: String,
     why: DialFailure,
-    /// The error of the last dial that the time limit did not cut short, if there is one.
+    /// The error of the last dial, or after a timeout that of the dial before.
     last: io::Error,
 }
 
@@ -251,7 +251,8 @@ pub fn open_sessions(servers: &[Server], count: usize, timeout_ms: u32) -> Resul
         };
         if !matches!(why, DialFailure::Silent(_)) || progress.elapsed() >= limit {
             // The limit may have left the last dial no time, so its timeout says nothing about the server.
-            let last = previous_error.filter(|_| last.kind() == io::ErrorKind::WouldBlock).unwrap_or(last);
+            let is_timeout = last.kind() == io::ErrorKind::WouldBlock;
+            let last = if is_timeout { previous_error.unwrap_or(last) } else { last };
             let names: Vec<&str> = servers.iter().map(|server| server.name.as_str()).collect();
             return Err(DialError { servers: names.join(", "), why, last });
         }
