@@ -241,14 +241,14 @@ fn a_server_that_cannot_log_in_stays_outside() {
     let mut ensemble = Ensemble::new(3, 0, &login_lines(&jaas(&dir, "jaas.conf", "zksecret")));
     add_lines(&ensemble.servers[2], &login_lines(&jaas(&dir, "bad.conf", "guessed")));
     ensemble.servers.iter_mut().for_each(Server::spawn);
-    ensemble.wait_for_mode(0, "following", |mode| mode == "follower");
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    ensemble.wait_for_mode(1 - leader, "following", |mode| mode == "follower");
     let refused = "to the election port: Mismatched response for user 'zk'";
     wait_for("a refusal", || ensemble.servers[0].printed().contains(refused).then_some(()));
     ensemble.servers[0].client().call(&create("/two", Some(b"x"))).ok();
     assert_eq!(ensemble.mode(2), None);
     // It cannot join by skipping the login either.
-    let (quorum, _) = ports(&ensemble.servers[1])[1];
+    let (quorum, _) = ports(&ensemble.servers[leader])[leader];
     let mut wire = Wire::dial(&format!("127.0.0.1:{quorum}"));
     wire.send_bytes(&unhex("0000000b0000000000000000000000140000000000000002000100000000000000000000ffffffff"));
     wire.assert_closed();
@@ -277,8 +277,8 @@ fn serve_beside_silent_connections(lines: &str) {
     let mut ensemble = Ensemble::new(3, 0, &format!("{slow}{lines}"));
     ensemble.servers[0].spawn();
     ensemble.servers[1].spawn();
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
-    let (quorum, election) = ports(&ensemble.servers[1])[1];
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    let (quorum, election) = ports(&ensemble.servers[leader])[leader];
     let hello = unhex("ffffffffffff000000000000000000030000000b3132372e302e302e313a31");
     let mut silent = Vec::new();
     for begin in [&b""[..], &hello, &unhex("5f24350135"), &unhex("160301")] {
@@ -299,8 +299,8 @@ fn a_server_joins_beside_a_hundred_silent_connections() {
     let mut ensemble = Ensemble::new(3, 0, &format!("sslQuorum=true\n{slow}{}", stores("server.p12")));
     ensemble.servers[0].spawn();
     ensemble.servers[1].spawn();
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
-    let (_, election) = ports(&ensemble.servers[1])[1];
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
+    let (_, election) = ports(&ensemble.servers[leader])[leader];
     let mut silent: Vec<Wire> = (0..100).map(|_| Wire::dial(&format!("127.0.0.1:{election}"))).collect();
     // The oldest make room.
     silent[..36].iter_mut().for_each(Wire::assert_closed);
@@ -481,7 +481,7 @@ fn names_of_servers_that_connect_are_compared() {
     let mut ensemble = Ensemble::new(3, 0, &lines(&addressed, ""));
     add_lines(&ensemble.servers[2], &lines(&named, ""));
     ensemble.servers.iter_mut().for_each(Server::spawn);
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
+    ensemble.wait_for_leader_among(&[0, 1]);
     let refused = "its certificate contains neither its address nor the host name of any server of the ensemble";
     wait_for("a refusal", || ensemble.servers[0].printed().contains(refused).then_some(()));
     assert_eq!(ensemble.mode(2), None);
@@ -520,7 +520,7 @@ fn a_server_whose_certificate_is_revoked_stays_outside() {
     // It does not check for revoked certificates, and so it connects to the others.
     add_lines(&ensemble.servers[2], &format!("ssl.quorum.keyStore.location={bad}\nringkeeper.ssl.quorum.crlLocation="));
     ensemble.servers.iter_mut().for_each(Server::spawn);
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
+    ensemble.wait_for_leader_among(&[0, 1]);
     let refused = "the certificate of \"CN=bad,O=Revoking\" is refused: it is revoked";
     wait_for("a refusal", || ensemble.servers[0].printed().contains(refused).then_some(()));
     assert_eq!(ensemble.mode(2), None);
@@ -548,12 +548,12 @@ fn a_login_begins_in_one_write() {
     let mut ensemble = Ensemble::new(3, 0, &login_lines(&jaas(&dir, "jaas.conf", "zksecret")));
     ensemble.servers[0].spawn();
     ensemble.servers[1].spawn();
-    ensemble.wait_for_mode(1, "leading", |mode| mode == "leader");
+    let leader = ensemble.wait_for_leader_among(&[0, 1]);
     // Server 3 finds its leader's port for followers here.
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let (quorum, here) = (ports(&ensemble.servers[2])[1].0, listener.local_addr().expect("it is bound").port());
+    let (quorum, here) = (ports(&ensemble.servers[2])[leader].0, listener.local_addr().expect("it is bound").port());
     let text = fs::read_to_string(ensemble.servers[2].config_path()).expect("it is written");
-    let text = text.replace(&format!("server.2=127.0.0.1:{quorum}:"), &format!("server.2=127.0.0.1:{here}:"));
+    let text = text.replace(&format!("=127.0.0.1:{quorum}:"), &format!("=127.0.0.1:{here}:"));
     fs::write(ensemble.servers[2].config_path(), text).expect("it can be written");
     ensemble.servers[2].spawn();
     let mut stream = next_connection(&listener);
